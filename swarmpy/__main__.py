@@ -1,7 +1,5 @@
 """Entry point of `python -m swarmpy` and the `swarmpy` command."""
 
-from __future__ import annotations
-
 import gc
 import sys
 

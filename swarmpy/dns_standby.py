@@ -6,8 +6,6 @@ A minimal composition root that serves the agent's persisted state. The daemon s
 connection on standard input, and it outlives the daemon; see adapters/dns/standby.py.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

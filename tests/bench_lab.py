@@ -1,7 +1,5 @@
 """A temporary lab for a benchmark, which is always removed afterwards."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ Each file has its own background and switches colors if the viewer prefers dark 
 support that; other viewers show the light version.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import io
 import itertools

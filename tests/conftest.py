@@ -1,7 +1,5 @@
 """Settings for the whole suite. docs/reference/testing.md describes the commands and markers."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -3,8 +3,6 @@
 python -m tests.conventions     prints one line per violation
 """
 
-from __future__ import annotations
-
 import ast
 import importlib.util
 import io

@@ -3,8 +3,6 @@
 It needs root for the lab. Like the tests, it takes the working tree with its uncommitted changes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -3,8 +3,6 @@
 python -m tests.docker_cli      put version 28 into the virtual environment, unless this machine's CLI is that
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -8,8 +8,6 @@ python -m tests.engines [ARGS]      `make test-engines`: run the Engine contract
 Debian 13's Engine gets only the marked cases here, because `tests.debian_root` runs `make test` on it.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

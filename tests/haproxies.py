@@ -3,8 +3,6 @@
 python -m tests.haproxies [ARGS]    run the route contracts with each. ARGS are passed to pytest.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The files in deploy/monitoring, and helpers to read metrics."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

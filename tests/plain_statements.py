@@ -1,7 +1,5 @@
 """Finds the expressions that CONTRIBUTING.md asks to be written as plain statements."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 

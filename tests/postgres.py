@@ -5,8 +5,6 @@ initializes an empty $PGDATA from POSTGRES_PASSWORD, POSTGRES_USER and POSTGRES_
 SIGINT, and declares its volume and port.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Finds the code that starts a process, which would inherit the daemon's CPU priority and OOM score."""
 
-from __future__ import annotations
-
 import ast
 import re
 

@@ -5,8 +5,6 @@ python -m tests.pythons     3.12 from this machine, and the newest in a root of 
 3.13 is tested by `python -m tests.debian_root trixie test`.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

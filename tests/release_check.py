@@ -5,8 +5,6 @@ python -m tests.release_check --list        every step, with its expected minute
 python -m tests.release_check --carry-over REASON STEP...     keeps results that a change cannot affect
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

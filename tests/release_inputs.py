@@ -1,7 +1,5 @@
 """The files on which a test's result depends: the product, the test's own code, and what that code names."""
 
-from __future__ import annotations
-
 import ast
 import hashlib
 import os

@@ -5,8 +5,6 @@ with the date and machine, followed by tables and charts. An interrupted command
 A benchmark without a section has no `--write` option, and only prints.
 """
 
-from __future__ import annotations
-
 import argparse
 import io
 import os

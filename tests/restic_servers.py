@@ -1,7 +1,5 @@
 """Real servers for restic repositories: OpenSSH for SFTP, and SeaweedFS for S3."""
 
-from __future__ import annotations
-
 import getpass
 import json
 import socket

@@ -1,7 +1,5 @@
 """tests/bench/interfaces times every command and every request of the dashboard, or says why it does not."""
 
-from __future__ import annotations
-
 import re
 
 from swarmpy.web.operations import ACTIONS, QUERIES

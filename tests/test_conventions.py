@@ -1,7 +1,5 @@
 """Project conventions hold, and the CLI imports no heavy dependencies."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The daemon's options and log format."""
 
-from __future__ import annotations
-
 import logging
 import socket
 

@@ -2,8 +2,6 @@
 systemd.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The modules that an idle worker loads. They are most of its memory."""
 
-from __future__ import annotations
-
 import importlib.util
 import subprocess
 import sys

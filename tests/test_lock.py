@@ -1,7 +1,5 @@
 """The lock files satisfy pyproject.toml and name no package index."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import tomllib

@@ -1,7 +1,5 @@
 """The pickle guard makes every unpickling function raise, and records attempts whose error is swallowed."""
 
-from __future__ import annotations
-
 import io
 import pickle
 

@@ -1,7 +1,5 @@
 """Generated sections of the docs: their markers, content and charts."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

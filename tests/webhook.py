@@ -1,7 +1,5 @@
 """A webhook receiver for tests of notifications."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Load balancer selection, by earlier choice and kernel support, and migration between balancers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """ports.Clock and ports.Entropy backed by the operating system."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import time

@@ -4,17 +4,12 @@ Each path component is opened with O_NOFOLLOW relative to its parent, so a symli
 directory is rejected. Files have mode 0600 and directories 0700.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _FILE_MODE = 0o600
 _DIR_MODE = 0o700
@@ -28,7 +23,7 @@ class DiskThread:
     def __init__(self) -> None:
         self._pool: ThreadPoolExecutor | None = None
 
-    async def run(self, job: Callable[[], T]) -> T:
+    async def run[T](self, job: Callable[[], T]) -> T:
         """Run `job`, in submission order. Raises OSError if the thread cannot start."""
         if self._pool is None:
             self._pool = _start_worker()
@@ -172,7 +167,7 @@ class FileDisk:
 
     # -------------------------------------------------- the worker
 
-    async def run_blocking(self, job: Callable[[], T]) -> T:
+    async def run_blocking[T](self, job: Callable[[], T]) -> T:
         """Run `job` on the worker thread, in submission order. Raises OSError if the thread cannot start."""
         return await self._thread.run(job)
 

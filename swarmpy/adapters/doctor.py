@@ -1,7 +1,5 @@
 """ports.HostDoctor as a run of the command itself, so that both always agree."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -8,8 +8,6 @@ objects.
 malloc keeps what was freed in the middle of its heaps, so that is handed back to the kernel too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

@@ -1,7 +1,5 @@
 """A stream for the daemon's log that does not block when the log's disk or its reader hangs."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections import deque

@@ -6,8 +6,6 @@ queue there until they are collected. Frames have a fixed size unless a probe is
 fragmented, and a reply is never larger than its request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import hashlib

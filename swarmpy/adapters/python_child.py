@@ -1,7 +1,5 @@
 """Runs one of swarmpy's modules in a short-lived process, so that the daemon need not import it."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The agent: wires up and supervises its components, and maintains the node description."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence

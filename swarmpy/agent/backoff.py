@@ -3,17 +3,12 @@
 A repeated failure is logged only when its message changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from swarmpy.ports import Disk
-
-T = TypeVar("T")
 
 INITIAL_DELAY, MAX_DELAY = 0.5, 60.0
 """Bounds in seconds of the delay, which doubles after each failure."""
@@ -63,7 +58,7 @@ class Backoff:
         """Clear the backoff for all keys."""
         self._failures.clear()
 
-    async def save(self, label: str, disk: Disk, write: Callable[[Disk, T], None], value: T) -> bool:
+    async def save[T](self, label: str, disk: Disk, write: Callable[[Disk, T], None], value: T) -> bool:
         """Persist `value` with `write` unless `label` is backing off. Return whether it was saved.
 
         A hung disk must not stop the caller's loop. After `SAVE_WAIT`, the write goes on in the background,
@@ -86,7 +81,9 @@ class Backoff:
         self._late_saves.pop(label, None)
         return task.result()
 
-    async def save_and_wait(self, label: str, disk: Disk, write: Callable[[Disk, T], None], value: T) -> bool:
+    async def save_and_wait[T](
+        self, label: str, disk: Disk, write: Callable[[Disk, T], None], value: T
+    ) -> bool:
         """Persist `value` now, however long that takes. Return whether it was saved."""
         try:
             await disk.run_blocking(lambda: write(disk, value))

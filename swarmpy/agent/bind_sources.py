@@ -1,7 +1,5 @@
 """The stream handlers for the sources of bind mounts (model/streams/bind_sources.py)."""
 
-from __future__ import annotations
-
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Reply, Request, Source
 from swarmpy.ports.bind_sources import BindSources

@@ -4,8 +4,6 @@ Used when containers do not stop in time on leave, and when the node record is d
 is unknown.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable

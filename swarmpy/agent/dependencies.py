@@ -1,7 +1,5 @@
 """What an agent is given: its ports, and its link to the rest of the node."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Conversion of Docker's GET /info response to a node description."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

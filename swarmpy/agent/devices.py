@@ -1,7 +1,5 @@
 """The agent's view of the devices and privileges that its node grants to tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The stream handler for `doctor --cluster` (model/streams/doctor.py)."""
 
-from __future__ import annotations
-
 import msgspec
 
 from swarmpy.model.calls import Empty

@@ -1,7 +1,5 @@
 """What is wrong with this node, as the agent's monitors have found it."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

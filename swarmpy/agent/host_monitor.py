@@ -1,7 +1,5 @@
 """Polls what the host uses apart from swarmpy, and limits how often changes reach the leader."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable, Iterator

@@ -1,7 +1,5 @@
 """The stream handler for the volumes that tasks got from their images (model/streams/image_volumes.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from swarmpy.model.streams.image_volumes import LIST, Reply, Request

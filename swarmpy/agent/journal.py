@@ -5,8 +5,6 @@ containers are adopted by label and the next full assignment supplies the rest. 
 keys of encrypted networks are never written to it.
 """
 
-from __future__ import annotations
-
 import logging
 import zlib
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Finds the SQLite databases that a task wrote outside its mounts (plan/agent/tasks/layer_databases.py)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A deposed leader that is short of memory or CPU can keep a session alive for lon
 for the agents. So whenever the session's manager is in doubt, the agent asks the others whether one leads.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A FIFO concurrency limiter that tolerates hung operations."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import deque

@@ -4,8 +4,6 @@ The task worker and the network reconciler depend on each other's results. Keepi
 lets the reconciler be constructed first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field

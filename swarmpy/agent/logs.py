@@ -3,8 +3,6 @@
 The tasks' lines are merged by timestamp. When following, a `live` message marks the end of the existing ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Constructs and connects the agent's networking components."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 
 from swarmpy.agent.dependencies import AgentPorts, Membership

@@ -1,7 +1,5 @@
 """Conversion of the Engine's container listing to planner input and sandboxes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 

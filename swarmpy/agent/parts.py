@@ -1,7 +1,5 @@
 """What a feature adds to an agent, and what it is given to work with."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Duty-cycle throttling for deferrable work that is costly with many containers or on a slow machine."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

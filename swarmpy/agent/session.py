@@ -4,8 +4,6 @@ The latest status of each task is kept until the leader acknowledges it. A new s
 so none is lost in a leader change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable
@@ -66,7 +64,7 @@ class DuplicateNodeError(Exception):
 
 
 @asynccontextmanager
-async def _close_on_exit(channel: Channel) -> AsyncGenerator[None, None]:
+async def _close_on_exit(channel: Channel) -> AsyncGenerator[None]:
     """Close the channel when the block exits. A session must not send heartbeats once it stops reporting."""
     try:
         with suppress(TransportError):

@@ -1,7 +1,5 @@
 """Detects that the daemon has not run for seconds, which the leader only sees as missing heartbeats."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The agent's end of streams: dials the requesting manager and runs the handler for the stream's kind."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -1,7 +1,5 @@
 """Restarts an agent component that has failed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -3,13 +3,10 @@
 A manager names an operation, never an Engine path, and only containers of this node's tasks are served.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from socket import socket
-from typing import TypeVar
 
 import msgspec
 
@@ -29,8 +26,6 @@ from swarmpy.ports import (
 from swarmpy.ports.task_access import TaskAccess
 from swarmpy.streams import tunnel
 from swarmpy.streams.calls import Handler
-
-P = TypeVar("P", ts.RequestParams, ts.ExecParams, ts.ConnectParams)
 
 KEEPALIVE_INTERVAL = 2.0
 """Seconds between empty messages. They tell a handler that is not reading when the stream has closed."""
@@ -80,7 +75,7 @@ class TaskStreams:
             self._guarded(ts.CONNECT, self._connect),
         ]
 
-    def _guarded(
+    def _guarded[P: (ts.RequestParams, ts.ExecParams, ts.ConnectParams)](
         self, call: NodeCall[P, ts.Reply], handler: Callable[[Channel, P], Awaitable[None]]
     ) -> Handler:
         """Wrap a handler with the checks of its peer and its target, and convert its errors."""

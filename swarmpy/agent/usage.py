@@ -1,7 +1,5 @@
 """The stream handler that reads the usage counters of this node's tasks (model/streams/usage.py)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Stream handlers that list, remove and copy this node's volumes (model/streams/volumes.py)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator

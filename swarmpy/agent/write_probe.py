@@ -1,7 +1,5 @@
 """Periodic test writes, which tell a failed or hung file system from a full or slow one."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -4,8 +4,6 @@ A request that submits a command is logged by the leader. Any other request that
 logged here when it ends, as `API request served`, unless its handler calls `audit` to log the route's phrase.
 """
 
-from __future__ import annotations
-
 import asyncio
 import pwd
 import socket
@@ -96,7 +94,7 @@ def with_audit(local: LocalNode, phrases: tuple[str, ...], handler: Handler) -> 
         try:
             response = await handler(request)
             status = response.status if response.status < 400 else None
-        except (asyncio.CancelledError, ConnectionError):
+        except asyncio.CancelledError, ConnectionError:
             status = "interrupted"
             raise
         finally:
@@ -112,7 +110,7 @@ def _login_uid(pid: int) -> int:
     """Return the UID with which the process's session logged in. sudo and su do not change it."""
     try:
         return int(Path(f"/proc/{pid}/loginuid").read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return _NO_LOGIN
 
 

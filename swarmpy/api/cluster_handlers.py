@@ -1,7 +1,5 @@
 """The list of the handlers that an idle worker does not need. It is imported at their first request."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from swarmpy.api.resources.backup import BackupApi

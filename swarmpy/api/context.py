@@ -1,12 +1,10 @@
 """Context shared by all API handlers, including access to the control plane."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from aiohttp import web
 
@@ -43,7 +41,6 @@ LOCKED = (
     'Please use "docker swarm unlock" to unlock it.'
 )
 
-T = TypeVar("T")
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
@@ -52,7 +49,7 @@ def restricted_user() -> User | None:
     return restricted(current_user.get())
 
 
-async def shielded(work: Awaitable[T]) -> T:
+async def shielded[T](work: Awaitable[T]) -> T:
     """Await `work`, letting it finish even if the client disconnects. Any error after that is discarded."""
     task = asyncio.ensure_future(work)
     task.add_done_callback(lambda item: item.cancelled() or item.exception())

@@ -1,7 +1,5 @@
 """Waits for a demotion, which is acknowledged before the node has left the Raft group."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,11 +1,8 @@
 """The report of `swarmpy doctor --cluster`: problems, risks, the nodes' own findings and simulated losses."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Generator, Sequence
-from typing import TypeVar
 
 from swarmpy.api import host_names, lookup
 from swarmpy.api.render import Json
@@ -38,10 +35,8 @@ TIME_SLICE = 0.005
 CAVEAT = "Losses are simulated with reservations and current memory use, not CPU use. Nothing was changed."
 _SIMULATION = "the simulation of losses"
 
-T = TypeVar("T")
 
-
-async def _noted(waits: list[str], what: str, step: Awaitable[T]) -> T:
+async def _noted[T](waits: list[str], what: str, step: Awaitable[T]) -> T:
     waits.append(what)
     try:
         return await step
@@ -92,7 +87,7 @@ def examine(facts: Facts, cache: StatusCache, rules: Rules, use: MemoryUse) -> s
     return problems + (yield from survival.each_node(facts, use))
 
 
-async def in_slices(steps: Generator[None, None, T]) -> T:
+async def in_slices[T](steps: Generator[None, None, T]) -> T:
     """Run a computation to its result, and give other work a turn between its steps."""
     since = time.monotonic()
     work = IncrementalWork(steps)

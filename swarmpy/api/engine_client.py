@@ -1,7 +1,5 @@
 """Minimal Engine client for the API server: ping, info, events and buffered requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import suppress
@@ -108,7 +106,7 @@ class EngineClient:
                 try:
                     reply = await self.request("GET", "/version")
                     info = decoding.from_json(reply.body, dict[str, Any])
-                except (EngineUnavailableError, msgspec.DecodeError):
+                except EngineUnavailableError, msgspec.DecodeError:
                     self._retry_at = clock() + BACKOFF_FACTOR * (clock() - started)
                     return self._api_version, self._min_api_version
                 self._api_version = str(info.get("ApiVersion") or self._api_version)
@@ -116,7 +114,7 @@ class EngineClient:
                 self._versions_known = True
         return self._api_version, self._min_api_version
 
-    async def events(self, prefix: str, query: Mapping[str, str]) -> AsyncGenerator[bytes, None]:
+    async def events(self, prefix: str, query: Mapping[str, str]) -> AsyncGenerator[bytes]:
         """Yield lines from the Engine's event stream until it ends or fails.
 
         `prefix` is the API version ("/v1.41" or ""), which determines the event fields. Raises

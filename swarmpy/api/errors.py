@@ -4,12 +4,10 @@ Control plane errors get the prefix `rpc error: code = X desc = `, because clien
 Errors raised by the API itself do not.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -31,7 +29,6 @@ from swarmpy.model.errors import (
 
 log = logging.getLogger("swarmpy.api")
 
-R = TypeVar("R", bound=web.Request)
 
 HTTP_STATUS: dict[type[ClusterError], int] = {
     InvalidArgument: 400,
@@ -98,7 +95,7 @@ class ClientErrorLogAdapter(logging.LoggerAdapter[logging.Logger]):
             super().exception(msg, *args, exc_info=exc_info, **kwargs)
 
 
-async def error_middleware(
+async def error_middleware[R: web.Request](
     request: R, handler: Callable[[R], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
     """Call `handler` and convert its exceptions to error responses."""

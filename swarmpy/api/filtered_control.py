@@ -1,7 +1,5 @@
 """The control plane as the handlers of a viewer's or deployer's request get it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any, cast

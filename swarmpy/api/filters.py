@@ -4,8 +4,6 @@ Both encodings are accepted: Go's `{"k": {"v": true}}` and docker-py's `{"k": ["
 Within a key any value may match, except for labels, which must all match.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -76,7 +74,7 @@ def parse(raw_text: str) -> Filters:
         return Filters()
     try:
         raw = json.loads(raw_text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise HttpError(400, 'invalid filter: it must be JSON such as {"name": ["web"]}') from None
     if raw is None:
         return Filters()

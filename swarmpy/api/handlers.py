@@ -1,7 +1,5 @@
 """The list of the handlers that every node needs. api/cluster_handlers.py has the core's others."""
 
-from __future__ import annotations
-
 from swarmpy.api.proxy.containers import ContainerProxy
 from swarmpy.api.proxy.volumes import VolumeProxy
 from swarmpy.api.resources.extensions import ExtensionsApi

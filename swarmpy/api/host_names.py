@@ -1,7 +1,5 @@
 """Resolving host names for `doctor --cluster`, with the resolver of the manager's host."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterable

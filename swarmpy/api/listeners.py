@@ -1,7 +1,5 @@
 """The interface between the API server and a feature that accepts connections for it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Object lookup by ID or name. Raises HttpError 404 if nothing matches and 400 if the match is ambiguous."""
 
-from __future__ import annotations
-
 from swarmpy.api.errors import plain_errors
 from swarmpy.plan.lookup import references
 

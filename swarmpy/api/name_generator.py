@@ -1,7 +1,5 @@
 """Generated names for unnamed services: adjective_surname as in Docker, from swarmpy's own word lists."""
 
-from __future__ import annotations
-
 from swarmpy.ports import Entropy
 
 _ADJECTIVE_TEXT = """

@@ -1,7 +1,5 @@
 """Whether a change has taken effect everywhere: in each node's network and proxy, and in the history."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarmpy.api import render

@@ -4,8 +4,6 @@ Specs are returned as stored, embedded with `msgspec.Raw` without parsing. Defau
 `model.specs.defaults` adds them on request.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """A service's canary as JSON, for progress and the dashboard. The candidate's spec is not part of it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Rendering of networks, attachments and network diagnostics as API JSON."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from functools import lru_cache

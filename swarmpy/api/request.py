@@ -1,20 +1,16 @@
 """Strict request parsing: JSON bodies, query parameters and registry credentials."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json
 import math
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from aiohttp import web
 
 from swarmpy.api.errors import HttpError
 from swarmpy.model import decoding
-
-T = TypeVar("T")
 
 MAX_BODY_BYTES = 2 * 1024 * 1024
 MAX_AUTH_BYTES = 64 * 1024
@@ -129,7 +125,7 @@ def _too_deep_error() -> HttpError:
     return HttpError(400, f"invalid JSON: nested too deeply (at most {MAX_DEPTH} levels)")
 
 
-def convert(kind: type[T], raw: dict[str, Any]) -> T:
+def convert[T](kind: type[T], raw: dict[str, Any]) -> T:
     """Convert a decoded object to `kind`. Raises HttpError 400 with the path of the invalid field."""
     try:
         return decoding.convert({key: item for key, item in raw.items() if item is not None}, kind)
@@ -180,7 +176,7 @@ def validate_auth(text: str) -> str:
     try:
         raw = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_")
         value = json.loads(raw)
-    except (binascii.Error, ValueError, RecursionError):
+    except binascii.Error, ValueError, RecursionError:
         raise error from None
     if not isinstance(value, dict):
         raise error

@@ -4,8 +4,6 @@ aiohttp's router is not used because it tries every versioned pattern in sequenc
 version.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable

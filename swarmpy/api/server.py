@@ -1,7 +1,5 @@
 """The API server on the node's Unix socket: wires up the connection router, handlers and context."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -3,8 +3,6 @@
 Rows are built field by field, so no environment variable, secret, token or key can appear in one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 from typing import Any

@@ -4,8 +4,6 @@ The sources are, in Docker's order: $DOCKER_AUTH_CONFIG, the registry's credenti
 credential store, and `auths` in config.json. The SDK is slow to import, so only those load it.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -4,8 +4,6 @@ Exit codes match Docker's: 0 success, 1 daemon error or invalid arguments, 64 in
 invalid or unsupported flag, 130 interrupted.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sys

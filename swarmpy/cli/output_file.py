@@ -1,7 +1,5 @@
 """Atomic writing of the archives and backups that commands produce."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Generator for the CLI reference page: `python -m swarmpy.cli.reference FILE`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The `--token-file` flag, which keeps a token out of the process list and the shell's history."""
 
-from __future__ import annotations
-
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.model.text import decode_text
 

@@ -1,7 +1,5 @@
 """What `node upgrade`, `install` and `restore` say before a cluster gets this version."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """HTTP client for the daemon, on this machine, over ssh or over TLS: requests, uploads and streams."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket
@@ -135,7 +133,7 @@ class Client:
         """Return a new blocking connection to the daemon, which the caller owns. Raises CommandError."""
         try:
             sock = self._connect(self._timeout)
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             raise DaemonUnreachableError(self.host) from None
         except OSError as error:
             raise CommandError(f"cannot connect to the swarmpy daemon at {self.host}: {error}") from None

@@ -1,7 +1,5 @@
 """The check that clients make before they set a service's replica count."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.client.errors import CommandError

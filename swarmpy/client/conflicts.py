@@ -1,19 +1,15 @@
 """Writes that are conditional on the version that was read, for objects that swarmpy itself changes too."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from swarmpy.client.api import ApiError, Client
-
-T = TypeVar("T")
 
 _ATTEMPTS = 5
 _ROTATIONS = ("rotateWorkerToken", "rotateManagerToken", "rotateManagerUnlockKey")
 
 
-def retry_conflicts(read_and_write: Callable[[], T]) -> T:
+def retry_conflicts[T](read_and_write: Callable[[], T]) -> T:
     """Call `read_and_write`, and again if the object has changed between the two."""
     for _ in range(_ATTEMPTS - 1):
         try:

@@ -1,7 +1,5 @@
 """Contexts: named daemon addresses with their tokens, in one file that only its owner can read."""
 
-from __future__ import annotations
-
 import json
 import os
 from typing import NamedTuple
@@ -59,7 +57,7 @@ def decode(data: bytes) -> Contexts:
             name: Context(one["host"], one.get("token", "")) for name, one in stored["contexts"].items()
         }
         texts = [stored["current"], *(text for context in by_name.values() for text in context)]
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError:
         raise ValueError("it is not a list of contexts") from None
     if not all(isinstance(text, str) for text in texts) or not all(one.host for one in by_name.values()):
         raise ValueError("a name, host or token in it is not a text")

@@ -4,8 +4,6 @@ The API returns Docker's exact messages because clients match on them. The CLI r
 swarm init` to the swarmpy equivalent before printing.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Literal
 

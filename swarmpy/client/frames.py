@@ -1,7 +1,5 @@
 """Splitting of streamed responses: into lines, or into Docker's frames of an 8-byte header and a message."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator
 

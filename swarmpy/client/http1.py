@@ -4,8 +4,6 @@ http.client imports the email and ssl packages, which slows every short command;
 measures that. There are no redirects or proxies here, and only `tcp://` reuses a connection.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from io import BufferedIOBase
@@ -80,7 +78,7 @@ class Response:
         """Extract the message from `data`, the body of an error response."""
         try:
             message = json.loads(data)["message"]
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             message = data.decode(errors="replace")
         return str(message).strip() or f"{self.status} {self.reason}"
 

@@ -3,11 +3,8 @@
 Every wait polls through here. One that failed while the work went on would have a script repeat that work.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from swarmpy.client.api import ApiError
 from swarmpy.client.errors import (
@@ -16,8 +13,6 @@ from swarmpy.client.errors import (
     DaemonUnreachableError,
     RequestTimeoutError,
 )
-
-T = TypeVar("T")
 
 OUTAGE_TIMEOUT = 120.0
 """Seconds that a wait lasts without an answer."""
@@ -32,7 +27,7 @@ def is_outage(error: CommandError) -> bool:
     return isinstance(error, ConnectionLostError | DaemonUnreachableError | RequestTimeoutError)
 
 
-def outlast_outage(
+def outlast_outage[T](
     read: Callable[[], T],
     report: Callable[[str], None],
     outlook: str = STORED,

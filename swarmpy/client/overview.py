@@ -1,7 +1,5 @@
 """The overview's verdict and counts in words, which `swarmpy status` and the dashboard share."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 The token is sent only after the manager has proved that it holds the key of the root that the token pins.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re

@@ -5,8 +5,6 @@ session signals the end of its input with close_notify and then keeps reading, w
 nor the event loops' TLS transports allow.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Blocking HTTP over a Unix socket. Standard library only."""
 
-from __future__ import annotations
-
 import os
 import socket
 from http.client import HTTPConnection

@@ -1,7 +1,5 @@
 """A service's `build` section: its schema, and its conversion to what `stack deploy --build` runs."""
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """`x-canary`: reading it, and converting it to the service label."""
 
-from __future__ import annotations
-
 from swarmpy.compose import readers
 from swarmpy.compose.context import Context
 from swarmpy.compose.document import Node

@@ -1,7 +1,5 @@
 """State shared while loading: variables, warnings, bounded file reads and the limits on total work."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping

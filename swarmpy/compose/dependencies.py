@@ -3,8 +3,6 @@
 Its list form, `links` and `volumes_from` only order first starts, and a problem with that is never an error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Any
 

@@ -1,9 +1,7 @@
 """Compose's `devices`, `device_cgroup_rules`, `privileged` and CDI reservations, as container labels."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from swarmpy.compose.context import Context
 from swarmpy.compose.document import Node
@@ -12,7 +10,6 @@ from swarmpy.compose.readers import Section, is_unresolved, pairs, record, seque
 from swarmpy.model.labels import devices
 from swarmpy.model.labels.registry import LabelError
 
-T = TypeVar("T")
 _long_device = record({"source": string, "target": string, "permissions": string}, "source")
 _reservation = record(
     {
@@ -25,7 +22,7 @@ _reservation = record(
 )
 
 
-def _checked(parse: Callable[..., T], node: Node, path: str, *texts: str) -> T:
+def _checked[T](parse: Callable[..., T], node: Node, path: str, *texts: str) -> T:
     try:
         return parse(*texts)
     except ValueError as error:

@@ -4,8 +4,6 @@ PyYAML is used as a parser only. Its own typing is YAML 1.1 (`22:22` is a number
 accepts repeated keys. Scalars are typed here the way Docker's YAML library types them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -155,7 +153,7 @@ def parse(text: str, name: str, context: Context) -> Node:
         if "\xa0" in "".join(text.split("\n")[max(line - 2, 0) : line]):
             advice = "replace the no-break space (U+00A0) in this line or the previous one with a space"
         raise ComposeError(f"{name}:{line}", f"invalid YAML: {problem}; {advice}") from None
-    except (yaml.YAMLError, ValueError):
+    except yaml.YAMLError, ValueError:
         found = re.search(r"[^\t\n\r -~\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]", text)
         line = text.count("\n", 0, found.start() if found else 0) + 1
         raise ComposeError(f"{name}:{line}", "invalid YAML: a character is not allowed; remove it") from None

@@ -3,8 +3,6 @@
 Messages name lines and variables but never show values.
 """
 
-from __future__ import annotations
-
 import re
 from collections import ChainMap
 from collections.abc import Mapping

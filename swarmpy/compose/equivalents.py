@@ -4,8 +4,6 @@ Earlier versions deployed these keys with a warning, whatever their value. A val
 is therefore a warning too, and never an error.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """Errors and warnings in the form `FILE:LINE: text`, with control characters escaped."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterable
 

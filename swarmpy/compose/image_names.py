@@ -3,8 +3,6 @@
 Image names are global in a cluster, so two stacks from one repository would both push `backend:latest`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 

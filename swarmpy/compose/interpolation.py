@@ -1,7 +1,5 @@
 """Variable substitution in one pass: `$V`, `${V}`, the operators `-`, `?` and `+`, nesting, and `$$`."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

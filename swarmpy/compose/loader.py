@@ -1,8 +1,6 @@
 """Loading pipeline: find and read the files, resolve `include` and `extends`, merge, apply profiles and
 env files."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections import ChainMap

@@ -3,8 +3,6 @@
 Mappings merge by key and lists are appended, except as listed below. Inputs are never modified.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Callable, Hashable, Iterator

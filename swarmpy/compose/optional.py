@@ -4,8 +4,6 @@ They travel beside the specs, because the cluster state decides about them. Earl
 ignored them whatever their value, so a value that cannot be applied is a warning.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 They name variables, never values.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Mapping
 

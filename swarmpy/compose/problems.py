@@ -1,7 +1,5 @@
 """Collects the errors after which loading can go on, such as missing variables and files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

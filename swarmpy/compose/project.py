@@ -1,7 +1,5 @@
 """The loaded project: the merged, normalised Compose model, and its serialisation as YAML."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

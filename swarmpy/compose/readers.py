@@ -3,8 +3,6 @@
 The Compose keys themselves are declared in `schema`.
 """
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Callable, Mapping
@@ -80,7 +78,7 @@ def parsed(parse: Callable[[str], Any], advice: str) -> Reader:
             return text
         try:
             return parse(str(node.value) if type(node.value) is int else text)
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             raise ComposeError(node.where, f"invalid value {quote(text)} for {path}; {advice}") from None
 
     return read

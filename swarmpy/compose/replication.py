@@ -1,7 +1,5 @@
 """`x-replicated`: reading it from a volume, and converting it to the label of its services."""
 
-from __future__ import annotations
-
 from swarmpy.compose import readers
 from swarmpy.compose.document import Node
 from swarmpy.compose.errors import ComposeError, quote

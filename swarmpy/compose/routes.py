@@ -1,7 +1,5 @@
 """`x-routes`: reading it, and converting it to the service label."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -3,8 +3,6 @@
 The result uses long forms and absolute paths only, and is itself a valid Compose file.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from dataclasses import dataclass, field

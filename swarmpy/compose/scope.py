@@ -1,7 +1,5 @@
 """Stack namespacing: the full names and labels of a stack's networks, volumes, secrets and configs."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

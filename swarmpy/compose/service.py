@@ -1,7 +1,5 @@
 """Conversion of one normalised Compose service to the ServiceSpec that docker CLI 28 sends."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.compose import canary, dependencies, devices, replication, routes

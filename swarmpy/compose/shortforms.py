@@ -1,7 +1,5 @@
 """Parsers for the short forms of Compose values: ports, volumes, commands, hosts and file modes."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

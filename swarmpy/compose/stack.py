@@ -1,7 +1,5 @@
 """Conversion of a project to the API objects of a stack: networks, secrets, configs and services."""
 
-from __future__ import annotations
-
 import base64
 import os
 from collections.abc import Iterable

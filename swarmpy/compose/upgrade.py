@@ -1,7 +1,5 @@
 """Why an unchanged file changes a service that swarmpy 0.2.0 or `docker stack deploy` deployed."""
 
-from __future__ import annotations
-
 import json
 import posixpath
 from collections.abc import Iterator, Mapping

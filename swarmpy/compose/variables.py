@@ -4,8 +4,6 @@ A release records the names of its variables. Without that record, the deployed 
 that have no default. No value is ever stored or shown.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass

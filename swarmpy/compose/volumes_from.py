@@ -4,8 +4,6 @@ They become ordinary mounts of its spec, so they need the same grants. Volumes w
 added to its tasks by the leader; see plan/volumes/borrowed.py.
 """
 
-from __future__ import annotations
-
 import copy
 import posixpath
 from typing import Any

@@ -1,7 +1,5 @@
 """The predefined functions of Go's text/template. As in Go, strings are measured and indexed in bytes."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """A static check of field names that also covers the branches an evaluation would skip."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.gotemplate.errors import TemplateError

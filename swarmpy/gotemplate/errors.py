@@ -3,8 +3,6 @@
 A message may quote the template and name fields and types. It never quotes a value, which could be a secret.
 """
 
-from __future__ import annotations
-
 
 class TemplateError(ValueError):
     """The template cannot be parsed or evaluated."""

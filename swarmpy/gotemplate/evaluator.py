@@ -1,7 +1,5 @@
 """The tree-walking evaluator, with limits on time and memory for untrusted templates."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from types import GeneratorType
@@ -233,6 +231,6 @@ class _Evaluator:
             return "".join(pieces)
         except TemplateError:
             raise
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             # Python's message could quote a value.
             raise TemplateError(f"wrong arguments for {name}") from None

@@ -1,7 +1,5 @@
 """The functions of --format templates: the builtins and those that the Docker CLI adds."""
 
-from __future__ import annotations
-
 from swarmpy.gotemplate.builtin import BUILTINS
 from swarmpy.gotemplate.evaluator import Functions
 from swarmpy.gotemplate.values import go_json, go_text

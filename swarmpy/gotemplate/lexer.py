@@ -1,7 +1,5 @@
 """The template lexer. It runs in linear time and applies trim markers to the text around actions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Generator, Iterator
 from typing import NamedTuple

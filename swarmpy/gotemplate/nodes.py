@@ -3,9 +3,7 @@
 The parser resolves each variable to a numbered slot, so evaluation needs no scopes.
 """
 
-from __future__ import annotations
-
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 ROOT_SLOT = 0
 """The slot of `$`."""
@@ -76,5 +74,5 @@ class Tree(NamedTuple):
     """The slots that are the target of an `=`."""
 
 
-Operand: TypeAlias = Constant | Function | Access
-Node: TypeAlias = str | Pipeline | Conditional | Range | Jump | Include
+type Operand = Constant | Function | Access
+type Node = str | Pipeline | Conditional | Range | Jump | Include

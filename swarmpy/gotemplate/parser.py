@@ -1,7 +1,5 @@
 """The recursive descent parser. Like Go's, it rejects undefined functions and variables."""
 
-from __future__ import annotations
-
 from collections import ChainMap, deque
 from collections.abc import Collection
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Go's `fmt.Sprintf`. A verb that does not fit its argument is an error, where Go prints a `%!` marker."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from typing import Any

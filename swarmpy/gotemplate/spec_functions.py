@@ -1,7 +1,5 @@
 """The functions of templates in service specs, secrets and configs: the builtins and SwarmKit's `join`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Go's view of Python values: type names, text and JSON formatting, and strings as bytes."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

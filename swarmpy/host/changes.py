@@ -1,7 +1,5 @@
 """Changes to the host, which can be described (for --dry-run) or applied."""
 
-from __future__ import annotations
-
 import difflib
 import os
 import pwd

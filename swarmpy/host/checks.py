@@ -1,7 +1,5 @@
 """The checks of `swarmpy doctor`: pure functions from what was observed to findings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime

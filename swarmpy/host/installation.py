@@ -3,8 +3,6 @@
 All preconditions are checked during planning, so a rejected command changes nothing.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Whether the kernel of the next boot has DRBD, and which packages bring a kernel's modules."""
 
-from __future__ import annotations
-
 import re
 
 NEWEST_WITHOUT_DRBD = r"""

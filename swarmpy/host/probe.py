@@ -1,7 +1,5 @@
 """Read-only inspection of the host. Most of it does not require root."""
 
-from __future__ import annotations
-
 import ctypes
 import gzip
 import os

@@ -4,8 +4,6 @@ The daemon uses this to renew its helpers, and `swarmpy doctor` to report the re
 another user's process.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

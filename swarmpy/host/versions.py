@@ -1,7 +1,5 @@
 """The versions of the kernel, the Docker Engine and other nodes that swarmpy supports."""
 
-from __future__ import annotations
-
 import re
 
 OLDEST_KERNEL = (5, 10)

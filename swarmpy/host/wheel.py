@@ -5,8 +5,6 @@ The wheel is therefore written from the package's own files, in the format of PE
 the same bytes, which lets install.sh reuse an earlier installation.
 """
 
-from __future__ import annotations
-
 import base64
 import csv
 import hashlib

@@ -4,8 +4,6 @@ A node's init process enters its cgroups before creating its cgroup namespace. T
 the root, and its Engine cannot affect another node's cgroups. Resource limits are left to the Engine.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from dataclasses import dataclass

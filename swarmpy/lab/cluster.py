@@ -1,7 +1,5 @@
 """Cluster bootstrap on a lab's nodes, using the same CLI commands as an operator."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Sequence

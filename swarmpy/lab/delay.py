@@ -4,8 +4,6 @@ In the switch, the node's port moves to a bridge of its own. wirefilter copies f
 that bridge and one on the main bridge. It runs in user space and carries some tens of Mbit/s.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

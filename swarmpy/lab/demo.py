@@ -3,8 +3,6 @@
 python -m swarmpy.lab.demo [--down]      needs root; takes about a minute
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Minimal Docker Engine API client for the lab, using only the standard library."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json
@@ -20,7 +18,7 @@ def ping(path: Path) -> bool:
     """Return whether GET /_ping on the socket responds with 200."""
     try:
         return request(path, "GET", "/_ping", timeout=5)[0] == 200
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
 
 

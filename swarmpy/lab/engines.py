@@ -3,8 +3,6 @@
 The directory's programs come first on the nodes' PATH. Those that it lacks, such as runc, are the host's.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Sequence

@@ -9,8 +9,6 @@
 The build is reproducible, so image IDs are the same on all nodes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -1,7 +1,5 @@
 """Signal handling for labs: the first signal interrupts, and later ones cannot abort the cleanup."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Lab lifecycle and fault injection across all nodes. Used by the lab CLI and directly by tests."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil
@@ -12,7 +10,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from swarmpy.lab import (
     cgroups,
@@ -38,7 +35,6 @@ from swarmpy.lab.processes import (
     wait_until,
 )
 
-T = TypeVar("T")
 ProgressCallback = Callable[[str], None]
 """Receives progress messages, one line per call."""
 
@@ -174,7 +170,7 @@ def _describe_node(node: Node) -> str:
     }[node.name]
 
 
-def _run_parallel(work: Callable[[T], None], items: Iterable[T]) -> None:
+def _run_parallel[T](work: Callable[[T], None], items: Iterable[T]) -> None:
     """Run `work` on all items in parallel. If several fail, raise the earliest item's error."""
     with ThreadPoolExecutor(max_workers=16) as pool:
         futures = [pool.submit(work, item) for item in items]

@@ -14,8 +14,6 @@ ROOT/NAME. It uses 10.99.N.0/24 and the unique local prefix fd99:0:0:N::/64, wit
 A node behind NAT leaves its address .H to its router, and has 192.168.H.2 itself.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

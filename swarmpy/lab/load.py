@@ -9,8 +9,6 @@ the first response byte, the request is retried once on a new connection (RFC 91
 as `reopened`, not as failed.
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import itertools

@@ -1,7 +1,5 @@
 """The `swarmpy lab` CLI: arguments, progress output and exit codes."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

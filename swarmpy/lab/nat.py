@@ -5,8 +5,6 @@ switch, so partitions and packet loss apply as they do without it. It does not t
 forward from the private side to its own public address (hairpinning).
 """
 
-from __future__ import annotations
-
 from swarmpy.lab import network
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import SPARE_HOSTS, SWITCH, Lab, Node, locked

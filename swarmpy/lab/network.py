@@ -6,8 +6,6 @@ survive node restarts, and they apply to all frames, including ARP. The host's n
 the optional host link.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path

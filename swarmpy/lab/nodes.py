@@ -1,7 +1,5 @@
 """Lifecycle of one lab node and its programs: Docker Engine, swarmpy daemon and registry."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Pebble, Let's Encrypt's test CA, with a DNS server for it that resolves every name to one address."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import time

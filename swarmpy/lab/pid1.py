@@ -5,8 +5,6 @@ target] pairs). The command returns once the node is ready and its PID is in DIR
 kills everything in the node. Networking and programs are set up from outside.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

@@ -1,7 +1,5 @@
 """Preflight checks that the host can run a lab. Nothing is installed; `tools/setup.sh` does that."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

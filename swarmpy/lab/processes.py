@@ -1,7 +1,5 @@
 """Host-side process management: identities that are safe against PID reuse, and running commands in nodes."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex
@@ -49,7 +47,7 @@ def _stat(pid: int) -> tuple[int, bool] | None:
     """Return (start time, is running) for `pid`, or None if it does not exist."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     return int(fields[19]), fields[0] not in "ZX"
 
@@ -87,7 +85,7 @@ def find_by_cmdline(args: Sequence[str]) -> list[Process]:
             continue
         try:
             command = (entry / "cmdline").read_bytes().rstrip(b"\0").split(b"\0")
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         stat = _stat(int(entry.name))
         if command[-len(tail) :] == tail and stat is not None and stat[1]:
@@ -107,7 +105,7 @@ def _host_pid(namespace_pid: int, init: Process) -> int:
             for line in (entry / "status").read_text().splitlines():
                 if line.startswith("NSpid:") and line.split()[-1] == str(namespace_pid):
                     return int(entry.name)
-        except (FileNotFoundError, ProcessLookupError, PermissionError):
+        except FileNotFoundError, ProcessLookupError, PermissionError:
             continue
     raise LabError("the process exited immediately")
 

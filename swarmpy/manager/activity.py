@@ -4,8 +4,6 @@ Only the leader that proposes a batch records it, so nothing is repeated by foll
 log or by a retried request.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Sequence
 

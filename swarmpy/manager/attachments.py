@@ -1,7 +1,5 @@
 """Leader RPCs that attach standalone containers to cluster networks: `node.attach` and `node.detach`."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import msgspec

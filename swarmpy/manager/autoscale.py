@@ -1,7 +1,5 @@
 """The leader's autoscaler: samples the services that have a policy, and submits the planner's decisions."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """Drives the running canaries: samples the proxies' counters, and submits the planner's decisions."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

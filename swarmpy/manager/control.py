@@ -5,12 +5,10 @@ response or a leader change is applied once. The outcome is reported as unknown 
 after a write may have been accepted.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -53,8 +51,6 @@ from swarmpy.ports import (
 from swarmpy.ports.audit import current_caller
 from swarmpy.ports.cluster import unused_read
 from swarmpy.state.cluster_state import ClusterState
-
-T = TypeVar("T")
 
 LEADER_WAIT_TIMEOUT = 10.0
 """Seconds that a call waits for a leader before it fails."""
@@ -115,7 +111,7 @@ class ManagerControl:
                 body = {"command": codec.encode(command), "caller": msgspec.to_builtins(caller)}
                 reply = await self._leader.call("control.submit", body, timeout=LEADER_WAIT_TIMEOUT)
                 return codec.decode(Result, bytes(reply["result"]))
-            except (TransportError, Ambiguous, asyncio.CancelledError):
+            except TransportError, Ambiguous, asyncio.CancelledError:
                 maybe_applied = True
                 raise
             except RemoteError as remote_error:
@@ -231,7 +227,7 @@ class ManagerControl:
                 "this manager lags behind the leader; try again or use another manager"
             ) from None
 
-    async def _with_retries(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _with_retries[T](self, attempt: Callable[[], Awaitable[T]]) -> T:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + LEADER_WAIT_TIMEOUT
         while True:

@@ -5,8 +5,6 @@ inspects and repairs its networks, then sends a report directly to the requestin
 leader also serves each node's sync status for a network (`net.told`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """RPC client from any manager to the leader, which may be this manager. Callers handle retries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress

@@ -1,12 +1,10 @@
 """The leader's loops, and the context through which they read the cluster state and wait for changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Self, TypeVar
+from typing import Self
 
 from swarmpy.manager.store import Store
 from swarmpy.model.audit import Caller
@@ -14,8 +12,6 @@ from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.ports import Clock, Entropy
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream
-
-T = TypeVar("T")
 
 IDLE_TIMEOUT = 3600.0
 """Seconds after which `LeaderContext.wait_until` tests its condition although nothing has changed."""
@@ -88,7 +84,7 @@ class LeaderContext:
         """Return a watch for the changes that concern a loop."""
         return Watch(self._store, concerns)
 
-    async def wait_until(self, find: Callable[[ClusterState], T]) -> T:
+    async def wait_until[T](self, find: Callable[[ClusterState], T]) -> T:
         """Return the first true result of `find`. It is called after any change, so it must be cheap."""
         while True:
             state = self.state

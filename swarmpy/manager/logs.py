@@ -6,8 +6,6 @@ merged by timestamp. Buffers are bounded, so a slow reader applies backpressure 
 nodes are reported in the stream.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Manager assembly: wires up the manager's services, serves their RPCs and follows Raft leadership."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import copy
@@ -207,7 +205,7 @@ class Manager:
         self._unwatch = self._store.watch(self._dispatcher.on_state_change)
         try:
             await self._log.start()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             if not retry:
                 raise
         context = contextvars.Context()  # its work is not that of the API caller who started it

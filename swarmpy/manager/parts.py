@@ -1,7 +1,5 @@
 """What a feature adds to a manager, and what it is given to work with."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

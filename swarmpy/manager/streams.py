@@ -8,8 +8,6 @@ leader.
 A sick node keeps its connections open, so transfers and builds have a watchdog.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager

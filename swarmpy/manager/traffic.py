@@ -1,7 +1,5 @@
 """Traffic sampling: reads the proxies' counters from all nodes on request, and returns their increase."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Drives the judges of routed services' updates: samples the proxies' counters, and submits the verdicts."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

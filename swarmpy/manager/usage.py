@@ -1,7 +1,5 @@
 """Usage collector: reads task counters from the nodes on request, and turns CPU time into a rate."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

@@ -5,13 +5,10 @@ one batch. Commands that arrive meanwhile go into the next batch. Results, inclu
 once the state they were based on is committed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -53,8 +50,6 @@ changes wait for the next batch; a single command that exceeds the limit is reje
 PLAN_TIME_SLICE = 0.01
 """Seconds of planning before yielding to the event loop."""
 SECOND = 1_000_000_000
-
-T = TypeVar("T")
 
 
 class ClusterTime:
@@ -273,7 +268,7 @@ class Writer:
             yield
         return commands
 
-    async def _run_in_slices(self, steps: Generator[None, None, T]) -> T:
+    async def _run_in_slices[T](self, steps: Generator[None, None, T]) -> T:
         """Run a generator to completion, yielding to the event loop every PLAN_TIME_SLICE.
 
         A leader that blocks the loop for seconds would be considered dead.

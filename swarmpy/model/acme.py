@@ -1,7 +1,5 @@
 """Validation of the cluster's ACME settings. The CLI uses it too, so that `init` fails before it acts."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import urlsplit
 
@@ -82,7 +80,7 @@ def _check_bundle(text: str) -> None:
         raise ValueError("the ACME CA file contains a private key: give only certificates")
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=text)
-    except (ssl.SSLError, TypeError, ValueError):
+    except ssl.SSLError, TypeError, ValueError:
         raise ValueError(
             "invalid ACME CA file: give the PEM certificate of the root that signed the ACME server's own"
         ) from None

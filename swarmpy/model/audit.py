@@ -1,7 +1,5 @@
 """Audit log lines: a fixed phrase and key=value fields, with the identity of the caller."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ a changed file changes few parts, and a stack's releases share the others. Nothi
 is kept, so the same files always give the same bytes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 from collections.abc import Iterable, Iterator, Sequence
@@ -71,7 +69,7 @@ def unpack(parts: Iterable[bytes]) -> list[Entry]:
     for part in parts:
         try:
             pieces += decoding.from_msgpack(part, list[Entry])
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             raise ValueError("one of its secrets has other content") from None
         if len(pieces) > MAX_BUNDLE_ENTRIES + MAX_STORED_BYTES // PIECE_BYTES:
             raise ValueError("it has too many files")
@@ -96,7 +94,7 @@ def read(parts: Sequence[bytes], path: str, limit: int) -> Entry | None:
 def _piece_in(part: bytes, path: str, offset: int) -> Entry | None:
     try:
         pieces = decoding.from_msgpack(part, list[Entry])
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
     return next((piece for piece in pieces if (piece.path, piece.offset) == (path, offset)), None)
 

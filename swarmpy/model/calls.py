@@ -1,17 +1,12 @@
 """The declaration of a call from a manager to a node's agent. `streams.calls` makes and serves calls."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
 from swarmpy.model import decoding
-
-Q = TypeVar("Q", bound=msgspec.Struct)
-R = TypeVar("R", bound=msgspec.Struct)
 
 
 class Empty(msgspec.Struct, frozen=True):
@@ -28,7 +23,7 @@ DONE = Done(end=True)
 
 
 @dataclass(frozen=True, slots=True)
-class NodeCall(Generic[Q, R]):
+class NodeCall[Q: msgspec.Struct, R: msgspec.Struct]:
     """A kind of stream. The manager opens it with the request, and the agent sends one or more replies.
 
     Other messages, such as bulk data, are described beside the declaration. Decoding raises ValidationError.

@@ -4,16 +4,12 @@ Nodes of two versions coexist during an upgrade. Data that must not lose fields 
 Informational messages between nodes are read with `decode_lenient`.
 """
 
-from __future__ import annotations
-
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import inspect
 
 from swarmpy.model import decoding
-
-T = TypeVar("T")
 
 _ENCODER = msgspec.msgpack.Encoder()
 
@@ -36,7 +32,7 @@ def encode(value: Any) -> bytes:
     return _ENCODER.encode(value)
 
 
-def decode(kind: type[T], data: bytes | memoryview) -> T:
+def decode[T](kind: type[T], data: bytes | memoryview) -> T:
     """Decode `data` as `kind`. Raises CodecError with the path of the invalid field."""
     result: T = decode_any(kind, data)
     return result

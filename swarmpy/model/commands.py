@@ -4,8 +4,6 @@ Admission (plan/admission) validates a command against the cluster state and tur
 `Result`. Followers forward commands to the leader, so they are plain data.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

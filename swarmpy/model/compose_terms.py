@@ -1,7 +1,5 @@
 """The Compose keys for the fields of a spec and for the CLI's flags, for messages to a file's author."""
 
-from __future__ import annotations
-
 import re
 
 _CONTAINER_KEYS = {

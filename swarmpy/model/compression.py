@@ -3,10 +3,7 @@
 The libraries are imported on first use, so that they cost nothing elsewhere.
 """
 
-from __future__ import annotations
-
 import re
-import sys
 import zlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -69,7 +66,7 @@ FORMATS = (
     ),
     Format(  # pzstd begins with a skippable frame
         "zstd", (".zst", ".zstd", ".tzst"), rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18",
-        "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd",
+        "compression.zstd",
         lambda module: module.ZstdCompressor(options={module.CompressionParameter.checksum_flag: 1}),
         lambda module: module.ZstdDecompressor(),
     ),

@@ -1,7 +1,5 @@
 """Node conditions: faults of a machine that stays up, which its agent detects and reports."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

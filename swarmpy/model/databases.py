@@ -1,7 +1,5 @@
 """What is known about the common database images: their ports, and the settings that they read only once."""
 
-from __future__ import annotations
-
 _BY_PORT = {
     1433: "SQL Server",
     1521: "Oracle",

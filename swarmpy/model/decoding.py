@@ -4,17 +4,14 @@ msgspec compiles a struct's field types on first use, and caches them on the cla
 second thread that decodes the struct in that time crashes the process. Here, types are compiled under a lock.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from functools import cache
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 import msgspec
 import msgspec.inspect
 
-T = TypeVar("T")
 Buffer = bytes | bytearray | memoryview
 Hook = Callable[[type, Any], Any]
 
@@ -41,7 +38,7 @@ def from_msgpack(data: Buffer, kind: Any) -> Any:
 
 
 @overload
-def from_json(data: Buffer | str, kind: type[T], *, hook: Hook | None = None) -> T: ...
+def from_json[T](data: Buffer | str, kind: type[T], *, hook: Hook | None = None) -> T: ...
 @overload
 def from_json(data: Buffer | str, kind: Any = Any, *, hook: Hook | None = None) -> Any: ...
 def from_json(data: Buffer | str, kind: Any = Any, *, hook: Hook | None = None) -> Any:
@@ -51,7 +48,7 @@ def from_json(data: Buffer | str, kind: Any = Any, *, hook: Hook | None = None) 
 
 
 @overload
-def convert(value: Any, kind: type[T]) -> T: ...
+def convert[T](value: Any, kind: type[T]) -> T: ...
 @overload
 def convert(value: Any, kind: Any) -> Any: ...
 def convert(value: Any, kind: Any) -> Any:

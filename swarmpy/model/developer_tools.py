@@ -1,7 +1,5 @@
 """The tools that a developer's Compose file publishes, and that must not be reachable in production."""
 
-from __future__ import annotations
-
 _BY_PORT = {
     2345: "Go's debugger",
     5005: "Java's debugger",

@@ -1,7 +1,5 @@
 """The state of a node's disks as the cluster state records it. Figures stay on the node."""
 
-from __future__ import annotations
-
 import msgspec
 
 FILLING, FULL = "filling", "full"

@@ -1,7 +1,5 @@
 """What the cluster stores about a name whose A and AAAA records it maintains."""
 
-from __future__ import annotations
-
 from swarmpy.model.codec import StrictStruct
 
 DEFAULT_TTL = 60

@@ -1,7 +1,5 @@
 """What a node knows about its own copy of a replicated volume: the state of one DRBD resource."""
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

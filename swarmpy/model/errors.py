@@ -16,8 +16,6 @@ api/errors.py maps them to HTTP statuses.
     └── Internal              bug in swarmpy
 """
 
-from __future__ import annotations
-
 
 class ClusterError(Exception):
     """Base class of user-facing errors. `code` is the gRPC status code name."""

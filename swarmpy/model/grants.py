@@ -1,7 +1,5 @@
 """Grants: the exceptions that an admin gives a stack, written `KIND` or `KIND=VALUE`."""
 
-from __future__ import annotations
-
 import ipaddress
 import posixpath
 import re
@@ -107,7 +105,7 @@ def _subnet_covers(granted: str, needed: str) -> bool:
     try:
         inner: Any = ipaddress.ip_network(needed, strict=False)
         return bool(inner.subnet_of(ipaddress.ip_network(granted)))
-    except (ValueError, TypeError):  # malformed, or of the other IP version
+    except ValueError, TypeError:  # malformed, or of the other IP version
         return False
 
 

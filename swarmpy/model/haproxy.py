@@ -1,7 +1,5 @@
 """Which HAProxy can serve routes. The daemon and `swarmpy doctor` both look for it."""
 
-from __future__ import annotations
-
 import re
 
 REQUIREMENT = "HAProxy 2.6 or later"

@@ -4,8 +4,6 @@ As in Docker, an object ID is 25 base-36 characters. Planners cannot use randomn
 they call `derive_id` with the values that make the object unique.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ label `LABEL` tells that from a registry's digest. Admission sets it, so agents 
 nothing but the task template. For a multi-platform image, `PLATFORMS_LABEL` has the ID of each platform.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable

@@ -5,11 +5,9 @@ these declarations. docs/design/adding-a-kind.md lists the steps for a new one. 
 singleton and has no table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from swarmpy.model.labels import dependencies
 from swarmpy.model.lifecycle import TaskState
@@ -44,8 +42,6 @@ from swarmpy.model.objects import (
 from swarmpy.model.specs import TaskTemplate
 from swarmpy.model.status_text import is_memory_kill
 
-T = TypeVar("T", bound=Object)
-
 Reference = tuple[str, str]
 """The kind and ID of an object that another one uses."""
 NAME_INDEX = "name"
@@ -53,7 +49,7 @@ NAME_INDEX = "name"
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Kind(Generic[T]):
+class Kind[T: Object]:
     """One kind of object in the cluster state."""
 
     name: str

@@ -4,8 +4,6 @@ Task states have SwarmKit's numeric values and only increase, so comparing them 
 owns the desired state and the observed states NEW to ASSIGNED; the node's agent owns the rest.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

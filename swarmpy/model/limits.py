@@ -1,7 +1,5 @@
 """Limits enforced by both the CLI and the managers. This module has no imports."""
 
-from __future__ import annotations
-
 MAX_REPLICAS = 100_000
 """Replica limit per service; a larger count is assumed to be a typo."""
 

@@ -6,8 +6,6 @@ The peer may run another version and ignores unknown messages and fields. A new 
 therefore be safe to ignore, and a new message from the leader must not use a sequence number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, get_args
 

@@ -3,8 +3,6 @@
 Specs are in the API's JSON, because the CLI reads them from a daemon of an earlier release.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Image platforms, written OS/ARCHITECTURE[/VARIANT], and the nodes that run them."""
 
-from __future__ import annotations
-
 import re
 
 ARM32 = "armhf"

@@ -1,7 +1,5 @@
 """The container label that says what a deployment has made of a project's relative bind sources."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Mapping
 from typing import Annotated

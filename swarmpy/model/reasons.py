@@ -1,7 +1,5 @@
 """The reason codes that the API sends beside a message, so that clients need not search its text."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 

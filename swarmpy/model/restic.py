@@ -1,7 +1,5 @@
 """What swarmpy accepts as a restic repository and a retention policy. The CLI and `doctor` use this too."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import NamedTuple

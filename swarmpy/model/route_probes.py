@@ -1,7 +1,5 @@
 """The readiness probe of a routed task: what it asks, what the task answers, and which answer is enough."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 OPTIONAL, ANSWER, PREFER_PASS, PASS = "", "answer", "prefer-pass", "pass"

@@ -1,7 +1,5 @@
 """The desired configuration of a node's HTTP proxy."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

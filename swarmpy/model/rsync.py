@@ -1,7 +1,5 @@
 """The rsync that incremental copies of volumes need, for the agent and for `swarmpy doctor`."""
 
-from __future__ import annotations
-
 import re
 
 REQUIREMENT = "rsync 3.2.4 or later"

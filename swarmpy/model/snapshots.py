@@ -6,8 +6,6 @@ them. The manifest is written last. A restic snapshot that no manifest lists may
 Each volume of each node has a repository of its own, in a directory of the main one. 0.3.0 used only that.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

@@ -1,7 +1,5 @@
 """Values that take the place of missing variables, so that checking can go on. They are never deployed."""
 
-from __future__ import annotations
-
 _NUMBER = "64739"
 
 

@@ -6,8 +6,6 @@ their messages from them, and readers call the functions below instead of search
 tests/upgrade/test_reasons.py checks both sides against what a release wrote.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Literal, NamedTuple
 

@@ -3,8 +3,6 @@
 A step has the form in which the API reports it. The lines are not yet escaped for a terminal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 plan/volumes/data.py classifies a task's mounts with them. They are here because the CLI needs them too.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Decodes users' text files. Secrets, configs and passphrases stay bytes."""
 
-from __future__ import annotations
-
 NOT_UTF8 = "the file is not valid UTF-8; save it as UTF-8"
 
 

@@ -3,8 +3,6 @@
 The secret is random, so a plain hash protects a stored token and no key stretching is needed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 

@@ -1,7 +1,5 @@
 """The keys by which a release remembers the warnings of its deployment."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 

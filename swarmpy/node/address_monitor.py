@@ -1,7 +1,5 @@
 """Tracks a node's listen and advertise addresses, and detects when the host's address changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Docker's rules for resolving --listen-addr, --advertise-addr and --data-path-addr."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Sequence
 

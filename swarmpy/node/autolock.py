@@ -7,8 +7,6 @@ Each change takes three steps, and a crash leaves a key file that opens every fi
 3. Drop the old data keys. Until then, their presence makes a restarted node repeat step 2.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable
@@ -72,7 +70,7 @@ class Autolock:
             self._due.clear()
             try:
                 await self.sync()
-            except (ClusterError, RaftError, OSError):
+            except ClusterError, RaftError, OSError:
                 self._due.set()
                 await asyncio.sleep(RETRY_INTERVAL)
 

@@ -1,7 +1,5 @@
 """Cluster bootstrap: the CA, join tokens, first node identity and initial command."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A node's part in a root CA rotation: apply each phase that the leader announces, then confirm it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """The interface through which a node gets its ports, implemented by the daemon and the simulator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Protocol

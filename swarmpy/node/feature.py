@@ -1,7 +1,5 @@
 """The interface through which a feature takes part in a node. The core knows features only by it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The client side of the join protocol: verify the CA, find the leader and obtain a certificate."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 The agent's session (agent/session) has its own leader discovery.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from contextlib import suppress

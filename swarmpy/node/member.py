@@ -3,8 +3,6 @@
 Starts and stops them together and applies role changes. Joining and leaving are in node.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """The implementation of `ports.LocalNode`: init, join, leave and recovery after a restart."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

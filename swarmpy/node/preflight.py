@@ -1,7 +1,5 @@
 """Checks that run before a node creates or joins a cluster."""
 
-from __future__ import annotations
-
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Cluster
 from swarmpy.node.dependencies import NodeDependencies

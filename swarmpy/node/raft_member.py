@@ -3,8 +3,6 @@
 The leader's side is in manager/membership/roles.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Verifies a manager's address before a node is pointed at it."""
 
-from __future__ import annotations
-
 import msgspec
 
 from swarmpy.model import decoding

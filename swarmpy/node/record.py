@@ -1,7 +1,5 @@
 """The node's persistent membership record: one small file, replaced atomically."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A new certificate is used at once and persisted when possible, so a full disk do
 membership.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -3,8 +3,6 @@
 Nothing here writes to the disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 
@@ -141,7 +139,7 @@ async def _require_managers_gone(deps: NodeDependencies, state: ClusterState, id
     async def responds(node: Node) -> bool:
         try:
             await transport.call(node.manager_address, "cluster.managers", {}, timeout=PROBE_TIMEOUT)
-        except (TransportError, RemoteError):
+        except TransportError, RemoteError:
             return False
         return True
 

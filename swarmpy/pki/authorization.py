@@ -4,8 +4,6 @@ Every method needs a `Rule`; a method without one is denied to all callers. The 
 every kind of credential.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal

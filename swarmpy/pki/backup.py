@@ -7,8 +7,6 @@ reordered or dropped. The final checksum adds no security: it tells a damaged fi
 Everything here blocks, and belongs in a thread.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 import unicodedata

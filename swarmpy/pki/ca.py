@@ -8,8 +8,6 @@ the clock is corrected. The issue time is stored in the PrivateKeyUsagePeriod ex
 for clock skew.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass, field
 

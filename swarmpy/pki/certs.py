@@ -1,7 +1,5 @@
 """Parsing and validation of node certificates: cluster, role and validity period."""
 
-from __future__ import annotations
-
 import datetime
 import re
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ of individual files are protected. With autolock, the KEK is the cluster's unloc
 it at every start, which also protects a stolen disk. Docker Swarm has the same two modes.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """Exceptions raised by the `pki` package."""
 
-from __future__ import annotations
-
 
 class PkiError(ValueError):
     """Base class of PKI errors. The message is user-facing."""

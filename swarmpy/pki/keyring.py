@@ -1,7 +1,5 @@
 """A running node's data keys, which are replaced whenever the unlock key changes."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from typing import Protocol

@@ -5,8 +5,6 @@ outsiders from making a dead node appear alive or a live one dead. All nodes sha
 impersonate another in probes; such a node could equally refuse its own tasks.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 KEY_BYTES = 32

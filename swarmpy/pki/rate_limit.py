@@ -4,8 +4,6 @@ A join costs a signature and a Raft commit, so without a limit any client that c
 overload the leader. The caller supplies the time.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from dataclasses import dataclass
 

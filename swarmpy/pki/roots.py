@@ -4,8 +4,6 @@ A join token pins one root, but in the middle of a rotation managers already pre
 one. The pinned root therefore signs the next one's PEM, and a joining host trusts both.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 from contextlib import suppress
@@ -60,7 +58,7 @@ def _read_key(pem: bytes) -> SigningKey:
         key = serialization.load_pem_private_key(pem, None)
     except TypeError:
         raise CertificateError("the CA key is encrypted: decrypt it first, with 'openssl pkey'") from None
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise CertificateError("cannot read the CA key: it must be a private key in PEM format") from None
     if isinstance(key, ec.EllipticCurvePrivateKey) and isinstance(key.curve, ec.SECP256R1 | ec.SECP384R1):
         return key

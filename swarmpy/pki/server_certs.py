@@ -3,8 +3,6 @@
 The internal CA is unrelated to the node CA, so trusting it in a browser trusts no node, and the reverse.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json
@@ -178,7 +176,7 @@ def _load_key(pem: str | bytes) -> SigningKey:
         key = serialization.load_pem_private_key(data, None, unsafe_skip_rsa_key_validation=True)
     except TypeError:
         raise CertificateError("has a private key that is encrypted") from None
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise CertificateError("has no valid PEM private key") from None
     if isinstance(key, rsa.RSAPrivateKey) and key.key_size >= MIN_RSA_BITS:
         return key

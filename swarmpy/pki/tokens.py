@@ -9,8 +9,6 @@ The formats are Docker Swarm's:
     SWMKEY-1-<32 random bytes, unpadded base64>
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import os

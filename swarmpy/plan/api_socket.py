@@ -4,8 +4,6 @@ The Engine is in no swarm, so tools such as Traefik would find no services on it
 chooses between swarmpy's API (the default), a read-only part of it, and the Engine's own socket.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterable
 

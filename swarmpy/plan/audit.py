@@ -4,8 +4,6 @@ A line holds names, IDs, images, counts and the paths of changed spec fields. Ot
 because environment variables, arguments and labels often contain credentials.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any

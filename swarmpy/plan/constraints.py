@@ -1,7 +1,5 @@
 """Parsing and evaluation of placement constraints: `KEY==VALUE` and `KEY!=VALUE`."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from dataclasses import dataclass

@@ -4,13 +4,11 @@ A module with admission functions exports their declarations as `COMMANDS`. Admi
 gating and the audit log all look a command up in a table, which is built from a list of those modules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass
 from enum import Enum, auto
 from itertools import chain
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand, Command, Result
@@ -20,7 +18,6 @@ from swarmpy.plan.levels import require_gate
 from swarmpy.state.changes import Change
 from swarmpy.state.cluster_state import ClusterState
 
-C = TypeVar("C", bound=Command)
 Admitted = tuple[list[Change], Result]
 AdmitStep = Callable[[int, ClusterState, AnyCommand, User | None], Admitted]
 """Admits a command on behalf of a user, by all the rules of the cluster."""
@@ -51,21 +48,21 @@ class Permission(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class WithVoters(Generic[C]):
+class WithVoters[C: Command]:
     """An admission function that is also told which voting Raft members are reachable, by node ID."""
 
     function: Callable[[int, ClusterState, C, Mapping[str, bool]], Admitted]
 
 
 @dataclass(frozen=True, slots=True)
-class Compound(Generic[C]):
+class Compound[C: Command]:
     """An admission function that admits other commands for the caller. Only their changes are checked."""
 
     function: Callable[[int, ClusterState, C, Caller | None, AdmitStep], Admitted]
 
 
 @dataclass(frozen=True, slots=True)
-class Declaration(Generic[C]):
+class Declaration[C: Command]:
     """How a command is admitted, who may send it, whether it is gated, and what the audit log says."""
 
     command: type[C]

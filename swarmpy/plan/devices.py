@@ -3,8 +3,6 @@
 The scheduler decides from the node's report. The agent decides again from its own flags and files.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The result of `explain`: plain, serializable data with user-facing messages."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from swarmpy.plan.scheduler.explain import NodeVerdict

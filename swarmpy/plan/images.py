@@ -1,7 +1,5 @@
 """Decisions about pushed images: name lookup, who needs an image, and which of its layers a node lacks."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

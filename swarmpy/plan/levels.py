@@ -5,8 +5,6 @@ version, plan/cluster/upgrade.py raises it, which opens the gate. Whatever the p
 waits for that. Each release deletes the checks of the gate before it; see docs/design/adding-a-kind.md.
 """
 
-from __future__ import annotations
-
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Cluster, Node, NodeDescription
 from swarmpy.state.cluster_state import ClusterState

@@ -4,8 +4,6 @@ A planner passes the changes of such a repair through `unless_paused`. It needs 
 pause: `expire` changes the cluster object at its end, and that makes every planner run again.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import TaskState

@@ -1,7 +1,5 @@
 """A problem, and the facts from which problems are derived."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Literal

@@ -1,7 +1,5 @@
 """Turns the cluster state in a backup into the first state of the restored, one-manager cluster."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """What the leader and the API decide by: the core's rules, and those that features add."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, fields
 from functools import cached_property

@@ -4,8 +4,6 @@ This module defines the data that templates see and their resource limits; `swar
 Admission calls `check_container`, and the agent calls `expand_container` and `expand_file`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field

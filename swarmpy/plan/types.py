@@ -1,15 +1,10 @@
 """Types shared by the planners: Plan, task changes and incremental work."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from swarmpy.model.objects import Task
 from swarmpy.state.changes import Change
-
-T = TypeVar("T")
 
 TaskChange = tuple[Task | None, Task | None]
 """A task before and after a change; None if it did not exist or was deleted."""
@@ -36,7 +31,7 @@ def earliest(instants: Iterable[int | None]) -> int | None:
     return min((instant for instant in instants if instant is not None), default=None)
 
 
-class IncrementalWork(Generic[T]):
+class IncrementalWork[T]:
     """Wraps a generator so that it can be iterated step by step, and stores its return value in `result`."""
 
     result: T
@@ -48,7 +43,7 @@ class IncrementalWork(Generic[T]):
         self.result = yield from self._steps
 
 
-def run_to_completion(steps: Generator[None, None, T]) -> T:
+def run_to_completion[T](steps: Generator[None, None, T]) -> T:
     """Exhaust a generator and return its result."""
     work = IncrementalWork(steps)
     for _ in work:

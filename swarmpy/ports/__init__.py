@@ -8,8 +8,6 @@ Code that uses ports may use asyncio freely: the simulator's event loop has virt
 numbers, access files, open sockets or start threads.
 """
 
-from __future__ import annotations
-
 from swarmpy.model.network.dataplane import (
     DnsAnswer,
     DnsQuery,

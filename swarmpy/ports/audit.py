@@ -1,7 +1,5 @@
 """The audit log, and the identity of the caller on whose behalf the current asyncio task works."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """The port for the paths on a node that tasks bind-mount."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from swarmpy.model.streams.bind_sources import Source

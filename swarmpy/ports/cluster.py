@@ -1,7 +1,5 @@
 """The API server's interfaces to the control plane and the local node."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar

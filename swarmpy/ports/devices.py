@@ -1,7 +1,5 @@
 """The port for the devices and privileges that a node's operator allows."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from swarmpy.model.objects import DeviceAccess

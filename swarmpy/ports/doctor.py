@@ -1,7 +1,5 @@
 """The port for the checks that `swarmpy doctor` makes on a host."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from swarmpy.model.streams.doctor import Report

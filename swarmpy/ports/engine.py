@@ -1,7 +1,5 @@
 """The interface to the local Docker Engine."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """The interfaces of the Raft log and its state machine."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum

@@ -1,7 +1,5 @@
 """What a node measures about itself. The API turns it into Prometheus metrics when it is scraped."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter
 from dataclasses import dataclass, field

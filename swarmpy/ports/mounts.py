@@ -1,7 +1,5 @@
 """The per-task tmpfs directories that hold secrets, configs and API sockets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Set
 from contextlib import AbstractContextManager
 from typing import Protocol

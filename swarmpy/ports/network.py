@@ -6,8 +6,6 @@ exists after a restart is adopted or removed. A *sandbox* is the path of a conta
 the node's ingress namespace.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol

@@ -1,7 +1,5 @@
 """The interface for inspecting listening sockets and the node's addresses and routes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Protocol

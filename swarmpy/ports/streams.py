@@ -4,8 +4,6 @@ A stream has a kind, which selects its handler on the agent, and parameters. Its
 kind, except that the key `error` is reserved for the handler's failure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 

@@ -1,9 +1,7 @@
 """The clock, randomness and disk interfaces."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 Instant = int
 """Nanoseconds since 1970-01-01T00:00:00Z."""
@@ -11,8 +9,6 @@ NetworkWait = Callable[[Callable[[], bool]], Awaitable[None]]
 """Waits until the host's links, addresses or routes change, unless its argument says that they have. It may
 return early.
 """
-
-T = TypeVar("T")
 
 
 class Clock(Protocol):
@@ -99,5 +95,5 @@ class Disk(Protocol):
     def close_files(self) -> None:
         """Close all open files, so that deleting them frees their disk space."""
 
-    async def run_blocking(self, job: Callable[[], T]) -> T:
+    async def run_blocking[T](self, job: Callable[[], T]) -> T:
         """Run blocking work off the event loop, in order of submission, and return its result."""

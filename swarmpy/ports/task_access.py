@@ -1,7 +1,5 @@
 """The interface for reaching into containers on behalf of a user: exec, file copies and port forwarding."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from socket import socket

@@ -1,7 +1,5 @@
 """The RPC transport interface: calls and channels between authenticated nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol

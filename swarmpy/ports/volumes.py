@@ -1,7 +1,5 @@
 """The interface to the volumes of the local Engine and the files in them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
@@ -112,7 +110,7 @@ class Volumes(Protocol):
     async def remove(self, name: str) -> None:
         """Remove a volume that no container refers to."""
 
-    def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes, None]:
+    def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes]:
         """Yield the volume's files as a tar archive, in chunks of at most `MAX_CHUNK_BYTES`."""
 
     async def check_incremental(self, source: LocalVolume | None = None) -> str:

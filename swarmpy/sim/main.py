@@ -4,8 +4,6 @@ Exit codes: 0 on success, 1 for an invariant violation or invalid arguments, 125
 value.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import math

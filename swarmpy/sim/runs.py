@@ -1,7 +1,5 @@
 """Runs seeds with logging suppressed, and treats any logged traceback as a violation."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import contextmanager
@@ -51,7 +49,7 @@ class TracebackRecorder(logging.Handler):
 
 
 @contextmanager
-def quiet_logs() -> Generator[TracebackRecorder, None, None]:
+def quiet_logs() -> Generator[TracebackRecorder]:
     """Suppress logs below ERROR, of which a simulation emits thousands a second, and record tracebacks."""
     before, recorder = logging.root.manager.disable, TracebackRecorder()
     logging.disable(logging.WARNING)

@@ -1,7 +1,5 @@
 """Changes to the cluster state. Each Raft log entry is one `Batch`."""
 
-from __future__ import annotations
-
 from swarmpy.model.codec import StrictStruct
 from swarmpy.model.objects import AnyObject, kind_of
 

@@ -4,11 +4,9 @@ Applying changes creates a new `ClusterState` that shares unchanged data, so rea
 indefinitely. Iteration is in ID order, so no decision depends on insertion order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Generic
+from typing import Any
 
 import msgspec
 
@@ -49,9 +47,9 @@ from swarmpy.model.objects import (
 from swarmpy.state.changes import Batch, Change, Put
 from swarmpy.state.persistent_map import EditableMap, begin_edit, finish_edit
 from swarmpy.state.request_cache import RequestCache
-from swarmpy.state.table import O, Table
+from swarmpy.state.table import Table
 
-Index = Mapping[str, Mapping[str, O]]
+type Index[O: Object] = Mapping[str, Mapping[str, O]]
 """Objects by key, then by ID."""
 IndexName = tuple[str, str]
 """The kind, and the name of one of its indexes."""
@@ -97,31 +95,31 @@ class ClusterState:
 
     # ---- any kind
 
-    def table(self, kind: Kind[O]) -> Table[O]:
+    def table[O: Object](self, kind: Kind[O]) -> Table[O]:
         """Return all objects of a kind, including old revisions and removed objects."""
         table: Table[O] = getattr(self, kind.table)
         return table
 
-    def revisions(self, kind: Kind[O], name: str) -> list[O]:
+    def revisions[O: Object](self, kind: Kind[O], name: str) -> list[O]:
         """Return the objects named `name` (case-insensitive), oldest revision first."""
         found = self.indexes[kind.name, NAME_INDEX].get(name.lower(), _EMPTY)
         return sorted((item for item in found.values() if not kind.removed(item)), key=kind.revision)
 
-    def named(self, kind: Kind[O], name: str) -> O | None:
+    def named[O: Object](self, kind: Kind[O], name: str) -> O | None:
         """Return the current object named `name`. Only for kinds whose names are unique."""
         return next(reversed(self.revisions(kind, name)), None)
 
-    def is_listed(self, kind: Kind[O], item: O) -> bool:
+    def is_listed[O: Object](self, kind: Kind[O], item: O) -> bool:
         """Return whether the object is visible to users: neither removed nor superseded by a later
         revision.
         """
         return NAME_INDEX not in kind.indexes or self.named(kind, kind.name_of(item)) is item
 
-    def listed(self, kind: Kind[O]) -> list[O]:
+    def listed[O: Object](self, kind: Kind[O]) -> list[O]:
         """Return the objects visible to users, sorted by ID."""
         return [item for item in self.table(kind) if self.is_listed(kind, item)]
 
-    def services_using(self, kind: Kind[O], ids: Collection[str]) -> list[Service]:
+    def services_using[O: Object](self, kind: Kind[O], ids: Collection[str]) -> list[Service]:
         """Return the services that refer to any of `ids`, sorted by ID."""
         wanted = {(kind.name, key) for key in ids}
         return [service for service in self.services if not wanted.isdisjoint(SERVICE.references(service))]
@@ -291,7 +289,7 @@ class ClusterState:
         return _StateEditor(self, stamp, time).run(changes, self.version if index is None else index)
 
 
-class _IndexEditor(dict[str, EditableMap[O]]):
+class _IndexEditor[O: Object](dict[str, EditableMap[O]]):
     """An index under modification. Holds only the changed buckets."""
 
     __slots__ = ("base",)
@@ -317,7 +315,7 @@ class _IndexEditor(dict[str, EditableMap[O]]):
         return finish_edit(merged)
 
 
-class _TableEditor(Generic[O]):
+class _TableEditor[O: Object]:
     """A table under modification, with its indexes."""
 
     __slots__ = ("base", "indexes", "keys", "rows")
@@ -386,7 +384,7 @@ class _StateEditor(dict[str, _TableEditor[Any]]):
         )
         return replace(self.base, version=version, at=self.at, cluster=cluster, indexes=indexes, **tables)
 
-    def _stamp(self, item: O, old: Object | None) -> O:
+    def _stamp[O: Object](self, item: O, old: Object | None) -> O:
         return msgspec.structs.replace(
             item,
             version=self.index,

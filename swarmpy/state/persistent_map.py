@@ -4,13 +4,8 @@ A small map is a plain dict that is copied on every edit. A large one is a share
 the cost of an edit does not grow with the whole map. Iteration merges the two once and caches the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
-from typing import Any, Generic, TypeVar, cast, overload
-
-V = TypeVar("V")
-D = TypeVar("D")
+from typing import Any, cast, overload
 
 MIN_SHARED_SIZE = 2000
 """Size from which a map is shared instead of copied on each edit."""
@@ -22,18 +17,18 @@ _TOMBSTONE: Any = object()
 """Marks, in the delta, a key that was removed from the base."""
 
 
-class PersistentMap(Mapping[str, V]):
+class PersistentMap[V](Mapping[str, V]):
     """An immutable map stored as a shared base and a delta."""
 
     __slots__ = ("_base", "_delta", "_merged", "_size")
 
-    def __init__(self, base: dict[str, V], delta: dict[str, V], size: int) -> None:
+    def __init__[V](self, base: dict[str, V], delta: dict[str, V], size: int) -> None:
         self._base = base
         self._delta = delta
         self._size = size
         self._merged: dict[str, V] | None = None
 
-    def merged(self) -> dict[str, V]:
+    def merged[V](self) -> dict[str, V]:
         """Return all entries as one dict, which the caller must not modify."""
         merged = self._merged
         if merged is None:
@@ -46,11 +41,11 @@ class PersistentMap(Mapping[str, V]):
             self._merged = merged
         return merged
 
-    def layers(self) -> tuple[dict[str, V], dict[str, V]]:
+    def layers[V](self) -> tuple[dict[str, V], dict[str, V]]:
         """Return the (base, delta) from which a `MapEditor` starts."""
         return (self._base, self._delta) if self._merged is None else (self._merged, {})
 
-    def __getitem__(self, key: str) -> V:
+    def __getitem__[V](self, key: str) -> V:
         value: V = self._delta.get(key, _ABSENT)
         if value is _ABSENT:
             return self._base[key]
@@ -59,9 +54,9 @@ class PersistentMap(Mapping[str, V]):
         return value
 
     @overload
-    def get(self, key: str, /) -> V | None: ...
+    def get[V](self, key: str, /) -> V | None: ...
     @overload
-    def get(self, key: str, /, default: V | D) -> V | D: ...
+    def get[V, D](self, key: str, /, default: V | D) -> V | D: ...
     def get(self, key: str, /, default: Any = None) -> Any:
         """Return the value for `key`, or `default`."""
         value = self._delta.get(key, _ABSENT)
@@ -83,16 +78,16 @@ class PersistentMap(Mapping[str, V]):
         """Return a view of the keys."""
         return self.merged().keys()
 
-    def values(self) -> ValuesView[V]:
+    def values[V](self) -> ValuesView[V]:
         """Return a view of the values."""
         return self.merged().values()
 
-    def items(self) -> ItemsView[str, V]:
+    def items[V](self) -> ItemsView[str, V]:
         """Return a view of the (key, value) pairs."""
         return self.merged().items()
 
 
-class MapEditor(Generic[V]):
+class MapEditor[V]:
     """Builds a modified copy of a large map, leaving the original unchanged."""
 
     __slots__ = ("_base", "_delta", "_size")
@@ -143,15 +138,15 @@ class MapEditor(Generic[V]):
         return rows
 
 
-EditableMap = dict[str, V] | MapEditor[V]
+type EditableMap[V] = dict[str, V] | MapEditor[V]
 """A map under construction. Both variants support the same reads and writes."""
 
 
-def begin_edit(old: Mapping[str, V]) -> EditableMap[V]:
+def begin_edit[V](old: Mapping[str, V]) -> EditableMap[V]:
     """Return an editable copy of `old`."""
     return MapEditor(old) if len(old) >= MIN_SHARED_SIZE else dict(old)
 
 
-def finish_edit(edit: EditableMap[V]) -> Mapping[str, V]:
+def finish_edit[V](edit: EditableMap[V]) -> Mapping[str, V]:
     """Return the new map. `edit` must not be used afterwards."""
     return edit if isinstance(edit, dict) else edit.finish()

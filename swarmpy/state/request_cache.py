@@ -4,8 +4,6 @@ Every client write adds an entry, so entries are stored in chunks and a write co
 `PersistentMap` shares more, but does not track which entries are oldest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ is one codec call, which blocks other threads: encoding 100,000 tasks in one cal
 event loop for most of a second.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice

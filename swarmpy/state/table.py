@@ -1,14 +1,9 @@
 """A table of the objects of one kind, with a change history for cheap diffs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from swarmpy.model.objects import Object
-
-O = TypeVar("O", bound=Object)  # noqa: E741  the customary letter for an object
 
 MAX_HISTORY = 1000
 MAX_HISTORY_KEYS = 50_000
@@ -32,7 +27,7 @@ class TableChange:
 
 
 @dataclass(frozen=True, slots=True)
-class Table(Generic[O]):
+class Table[O: Object]:
     """Objects of one kind, by ID."""
 
     rows: Mapping[str, O] = field(default_factory=dict)
@@ -67,7 +62,7 @@ class Table(Generic[O]):
         return Table(rows, (*history, TableChange(keys, history[-1].total)))
 
 
-def changed_ids(old: Table[O], new: Table[O]) -> set[str]:
+def changed_ids[O: Object](old: Table[O], new: Table[O]) -> set[str]:
     """Return a superset of the IDs whose objects differ between the two tables.
 
     The cost is proportional to the changes since their common ancestor if it is still in the history, and

@@ -3,8 +3,6 @@
 The manifest is preceded by its length. Everything here blocks, and belongs in a thread.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 

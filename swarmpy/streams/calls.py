@@ -1,13 +1,13 @@
 """Both ends of a `NodeCall`: a manager opens it or asks for its reply, and an agent has a handler for it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any, Generic, NamedTuple
+from typing import Any, NamedTuple
 
-from swarmpy.model.calls import NodeCall, Q, R
+import msgspec
+
+from swarmpy.model.calls import NodeCall
 from swarmpy.model.objects import Node
 from swarmpy.ports import Body, Channel, Stream, StreamHandler
 
@@ -15,7 +15,7 @@ OpenStream = Callable[[Node, str, Body], AbstractAsyncContextManager[Stream]]
 """`ControlPlane.open_stream`."""
 
 
-class Exchange(Generic[R]):
+class Exchange[R: msgspec.Struct]:
     """The manager's end of a call in progress. Implements `Stream`."""
 
     def __init__(self, call: NodeCall[Any, R], stream: Stream, deadline: asyncio.Timeout) -> None:
@@ -43,7 +43,7 @@ class Exchange(Generic[R]):
 
 
 @asynccontextmanager
-async def open_call(
+async def open_call[Q: msgspec.Struct, R: msgspec.Struct](
     open_stream: OpenStream, node: Node, call: NodeCall[Q, R], request: Q
 ) -> AsyncIterator[Exchange[R]]:
     """Keep a call open for the duration of the block. Raises ClusterError and TimeoutError."""
@@ -54,7 +54,9 @@ async def open_call(
         yield Exchange(call, stream, deadline)
 
 
-async def call_node(open_stream: OpenStream, node: Node, call: NodeCall[Q, R], request: Q) -> R:
+async def call_node[Q: msgspec.Struct, R: msgspec.Struct](
+    open_stream: OpenStream, node: Node, call: NodeCall[Q, R], request: Q
+) -> R:
     """Return the node's one reply. Raises what `fan_out.ask_each` handles."""
     async with open_call(open_stream, node, call, request) as exchange:
         return await exchange.reply()
@@ -67,7 +69,9 @@ class Handler(NamedTuple):
     serve: StreamHandler
 
 
-def handle(call: NodeCall[Q, Any], run: Callable[[Channel, Q], Awaitable[None]]) -> Handler:
+def handle[Q: msgspec.Struct](
+    call: NodeCall[Q, Any], run: Callable[[Channel, Q], Awaitable[None]]
+) -> Handler:
     """Return a handler that gives `run` the channel and the request."""
 
     async def serve(channel: Channel, body: Body) -> None:
@@ -76,7 +80,9 @@ def handle(call: NodeCall[Q, Any], run: Callable[[Channel, Q], Awaitable[None]])
     return Handler(call.kind, serve)
 
 
-def answer(call: NodeCall[Q, R], find: Callable[[Q], Awaitable[R]]) -> Handler:
+def answer[Q: msgspec.Struct, R: msgspec.Struct](
+    call: NodeCall[Q, R], find: Callable[[Q], Awaitable[R]]
+) -> Handler:
     """Return a handler that sends the result of `find` as the one reply."""
 
     async def run(channel: Channel, request: Q) -> None:

@@ -1,7 +1,5 @@
 """Asks the nodes for a stack's external volumes, before a task can create an empty one of that name."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Concurrent requests to several nodes, where one node's failure does not fail the others."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 

@@ -1,7 +1,5 @@
 """Long work on a stream, during which the sender sends `{}` to show that it is still there."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarmpy.model.errors import Unavailable

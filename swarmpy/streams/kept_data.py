@@ -3,8 +3,6 @@
 `control` must have the whole cluster state. See docs/design/snapshots.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import Container, Iterable, Iterator

@@ -6,8 +6,6 @@ multiplies those timeouts by `slowdown()`, and does deferrable work less often. 
 "Lifeguard: Local Health Awareness for More Accurate Failure Detection" (2018).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from dataclasses import dataclass, field

@@ -4,19 +4,14 @@ An agent merges its tasks' logs, and the requesting manager merges the nodes' st
 carries one ordered stream, and backpressure on it never holds back a line that the merge is waiting for.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Generic, TypeVar
 
 from swarmpy.model.syntax.timestamps import parse_timestamp
-
-T = TypeVar("T")
 
 MAX_BUFFERED_ITEMS, MAX_BUFFERED_BYTES = 256, 1 << 18
 """A source's producer is blocked once it has buffered this much. A batch ends at the same size."""
@@ -35,7 +30,7 @@ def sort_key(time: str) -> str:
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{nanos:09d}Z"
 
 
-class Source(Generic[T]):
+class Source[T]:
     """One input of a `LogMerge`. Its items keep their order, whatever their timestamps."""
 
     def __init__(self, merge: LogMerge[T], index: int) -> None:
@@ -109,7 +104,7 @@ class Source(Generic[T]):
         self._has_room.set()
 
 
-class LogMerge(Generic[T]):
+class LogMerge[T]:
     """Merges `count` sources for one consumer.
 
     The oldest item is yielded once every awaited source has one buffered. A source is awaited until it is

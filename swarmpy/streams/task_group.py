@@ -5,17 +5,12 @@ error. That is common, since whatever ends a term or a session also closes its s
 after errors would then run for ever, and keep the next term from starting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
-import sys
 from collections.abc import Coroutine, Iterator
-from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 from weakref import WeakKeyDictionary, WeakSet
 
-T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 RECANCEL_INTERVAL = 15.0
@@ -36,26 +31,11 @@ class TaskGroup(asyncio.TaskGroup):  # noqa: TID251  the one place that corrects
         self._earlier_cancellations = owner.cancelling()
         return await super().__aenter__()
 
-    def create_task(self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:  # type: ignore[override, unused-ignore]  # generators, before 3.12
+    def create_task[T](self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:  # type: ignore[override, unused-ignore]  # generators, before 3.12
         """Start a task in the group."""
         task = super().create_task(coro, **options)
         _children.setdefault(self._owner, WeakSet()).add(task)
         return task
-
-    if sys.version_info < (3, 13):
-
-        async def __aexit__(
-            self, et: type[BaseException] | None, exc: BaseException | None, tb: TracebackType | None
-        ) -> None:
-            had_failed = self._parent_cancel_requested
-            try:
-                await super().__aexit__(et, exc, tb)
-            except ExceptionGroup as errors:
-                if self._parent_cancel_requested and not had_failed:
-                    self._owner.uncancel()  # the group's own request, which it forgets to withdraw
-                if self._owner.cancelling() > self._earlier_cancellations:
-                    raise asyncio.CancelledError from errors
-                raise
 
 
 async def cancel_and_wait(task: asyncio.Task[Any]) -> None:

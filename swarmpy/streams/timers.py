@@ -1,7 +1,5 @@
 """Timer coalescing. Waking an idle process costs more than most periodic checks, so they share wake-ups."""
 
-from __future__ import annotations
-
 import asyncio
 from weakref import WeakKeyDictionary
 

@@ -4,8 +4,6 @@ It uses plain sockets because an asyncio transport that fails to write also drop
 such as the output of a command that exits without reading its input.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress

@@ -4,8 +4,6 @@ The source is only read, and the target keeps what it receives in staging space 
 is interrupted therefore needs no undoing. Everything here raises ClusterError.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -13,7 +11,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from swarmpy.model.calls import NodeCall, Q
+from swarmpy.model.calls import NodeCall
 from swarmpy.model.errors import ClusterError, Unavailable, Unimplemented
 from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
@@ -113,7 +111,7 @@ async def open_copy(
 
 
 @asynccontextmanager
-async def _open_ready(
+async def _open_ready[Q: msgspec.Struct](
     open_stream: OpenStream, node: Node, call: NodeCall[Q, Any], params: Q
 ) -> AsyncIterator[Stream]:
     async with open_call(open_stream, node, call, params) as stream:

@@ -3,8 +3,6 @@
 If this manager dies, the holds expire and the tasks start again where they were.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Sequence

@@ -4,8 +4,6 @@ The source is only read, and one Raft entry hands its tasks to the target. Until
 data where it was.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

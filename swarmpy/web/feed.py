@@ -3,8 +3,6 @@
 The daemon serves two streams however many pages are open, and none while no page is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncGenerator
@@ -45,7 +43,7 @@ class Feed:
         self._queues: set[asyncio.Queue[str]] = set()
         self._followers: list[asyncio.Task[None]] = []
 
-    async def messages(self) -> AsyncGenerator[str, None]:
+    async def messages(self) -> AsyncGenerator[str]:
         """Yield a snapshot as soon as there is one, and then the changes."""
         queue: asyncio.Queue[str] = asyncio.Queue()
         if not self._queues:

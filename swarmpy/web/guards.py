@@ -4,8 +4,6 @@ The token is not a cookie, because browsers send cookies to every port of a host
 URL's fragment, which is never sent to a server, and comes back in a header.
 """
 
-from __future__ import annotations
-
 import hmac
 import re
 

@@ -1,7 +1,5 @@
 """Recorded figures, the timeline and past logs for the dashboard."""
 
-from __future__ import annotations
-
 import asyncio
 from urllib.parse import parse_qsl
 

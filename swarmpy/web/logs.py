@@ -1,7 +1,5 @@
 """A service's merged logs, as batches of lines for the page."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -70,7 +68,7 @@ def _line(stream: int, data: bytes) -> Json:
     return {"time": time, "node": node, "task": task, "stderr": stream != _STDOUT, "text": text}
 
 
-async def follow_logs(upstream: Upstream, service_id: str) -> AsyncGenerator[str, None]:
+async def follow_logs(upstream: Upstream, service_id: str) -> AsyncGenerator[str]:
     """Yield {"lines": [...]} as JSON, first without lines, and {"error": ...} if the stream fails."""
     try:
         service = await upstream.get(f"/services/{service_id}")

@@ -1,7 +1,5 @@
 """The allow-list of what a page can ask for. No path, query or spec from a page reaches the daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

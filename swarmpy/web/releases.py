@@ -1,7 +1,5 @@
 """A stack's releases for the dashboard. Specs pass through the allow-list of `specs`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from swarmpy.web import specs

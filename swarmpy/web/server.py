@@ -1,7 +1,5 @@
 """The dashboard's HTTP server: static assets, and the operations under /api, which need the token."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets
@@ -114,7 +112,7 @@ class Dashboard:
     async def _action(self, action: Action, request: web.Request) -> web.Response:
         try:
             body = await request.json()
-        except (ValueError, LookupError, RecursionError):
+        except ValueError, LookupError, RecursionError:
             body = None
         if not isinstance(body, dict):
             raise RequestError(400, "invalid request: the body must be a JSON object")
@@ -126,7 +124,7 @@ class Dashboard:
     async def _logs(self, request: web.Request) -> web.StreamResponse:
         return await self._stream(request, follow_logs(self._upstream, request.match_info["id"]))
 
-    async def _stream(self, request: web.Request, messages: AsyncGenerator[str, None]) -> web.StreamResponse:
+    async def _stream(self, request: web.Request, messages: AsyncGenerator[str]) -> web.StreamResponse:
         """Send messages on a WebSocket. Those do not count toward a browser's six connections to a host."""
         websocket = web.WebSocketResponse(
             protocols=[guards.WEBSOCKET_PROTOCOL], compress=False, max_msg_size=MAX_BODY_BYTES
@@ -152,7 +150,7 @@ class Dashboard:
                 await asyncio.gather(*(item.close(code=WSCloseCode.GOING_AWAY) for item in self._sockets))
 
 
-async def _send_all(websocket: web.WebSocketResponse, messages: AsyncGenerator[str, None]) -> None:
+async def _send_all(websocket: web.WebSocketResponse, messages: AsyncGenerator[str]) -> None:
     with suppress(ConnectionError):
         async with aclosing(messages):
             async for message in messages:

@@ -4,8 +4,6 @@ Settings are on an allow-list. The values of environment variables and of driver
 credentials, are not on it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import secrets

@@ -1,7 +1,5 @@
 """Asynchronous requests to the daemon, over connections from the CLI's client."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -109,18 +107,18 @@ class Upstream:
             raise RequestError(UNREACHABLE, error.message) from None
         except TimeoutError:
             raise RequestError(UNREACHABLE, f"the daemon at {self.host} is not responding") from None
-        except (aiohttp.ClientError, OSError, json.JSONDecodeError):
+        except aiohttp.ClientError, OSError, json.JSONDecodeError:
             raise RequestError(UNREACHABLE, f"lost the connection to the daemon at {self.host}") from None
 
 
 def _error_message(data: bytes) -> str:
     try:
         return rewrite_docker_commands(_RPC_PREFIX.sub("", str(json.loads(data)["message"])))
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return data.decode(errors="replace").strip()
 
 
-async def read_lines(response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, None]:
+async def read_lines(response: aiohttp.ClientResponse) -> AsyncGenerator[bytes]:
     """Yield the complete lines of a response. Unlike with aiohttp's reader, they may have any length."""
     pending: list[bytes] = []
     async for chunk in response.content.iter_any():

@@ -1,7 +1,5 @@
 """Directory trees with every type of file and metadata, and a description to compare them by."""
 
-from __future__ import annotations
-
 import os
 import stat
 import struct

@@ -1,7 +1,5 @@
 """A copy between two directories, made by two confined rsync processes."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Decoding of the Engine's container statistics."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Adapter errors state their real cause."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

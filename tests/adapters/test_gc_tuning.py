@@ -1,7 +1,5 @@
 """GcTuner traverses long-lived objects once and still collects their garbage."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

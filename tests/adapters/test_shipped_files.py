@@ -1,7 +1,5 @@
 """A new image replaces the files in a volume that no task has changed, and nothing else."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import shutil

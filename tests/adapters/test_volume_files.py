@@ -1,7 +1,5 @@
 """Archiving and extracting real files with the confined GNU tar."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import gzip

@@ -1,7 +1,5 @@
 """Incremental copies of real files with two confined rsync processes."""
 
-from __future__ import annotations
-
 import asyncio
 import mmap
 import os

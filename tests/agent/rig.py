@@ -1,7 +1,5 @@
 """Test harness: a whole agent on a simulated Engine, disk and transport, with scripted managers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Coroutine, Mapping

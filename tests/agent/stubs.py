@@ -1,7 +1,5 @@
 """Stub collaborators for running one part of the agent without the others."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Hung creates, exits during Engine outages, and cleanup after leaving a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The agent's report of what its host uses, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarmpy.agent.host_monitor import POLL_INTERVAL, REPORT_BURST, REPORT_INTERVAL, HostMonitor

@@ -1,7 +1,5 @@
 """Concurrency limits, and their behavior when operations hang."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any, cast

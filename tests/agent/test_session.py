@@ -1,7 +1,5 @@
 """The agent's session: leader discovery, status delivery, leaving and logs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """Who may reach into a container, and into which: the checks that come before any work on the agent."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

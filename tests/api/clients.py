@@ -1,7 +1,5 @@
 """Clients of the API server under test: the docker CLI and a metrics scraper."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A real ApiServer on a Unix socket, backed by an in-memory cluster and a fake Engine."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import tempfile

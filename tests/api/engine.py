@@ -1,7 +1,5 @@
 """A minimal fake Engine on a Unix socket. It uses raw streams so that it can misbehave like a real one."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable
@@ -46,7 +44,7 @@ class FakeEngine:
         self._tasks.add(task)
         try:
             await self._serve(reader, writer)
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except ConnectionError, asyncio.IncompleteReadError:
             self.hung_up.set()
         finally:
             self._tasks.discard(task)

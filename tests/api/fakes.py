@@ -3,8 +3,6 @@
 Tasks run as soon as they are assigned.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping

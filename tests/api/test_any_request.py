@@ -4,8 +4,6 @@ Each response has a status that Docker clients know and a JSON body, and contain
 Rejected requests change nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

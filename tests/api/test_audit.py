@@ -1,7 +1,5 @@
 """The caller's identity and the default audit line of API requests."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

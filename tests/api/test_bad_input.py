@@ -1,7 +1,5 @@
 """Malformed requests get Docker's statuses, change nothing, and cause no internal error or traceback."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import gzip

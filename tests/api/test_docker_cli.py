@@ -1,7 +1,5 @@
 """The docker CLI against the real API server."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """The API server accepts what the docker CLI sends for every service flag. `make test-engines` runs newer CLIs."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

@@ -1,7 +1,5 @@
 """API errors name the real cause: an empty body, or a network that is local to one node."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.api.conftest import Rig

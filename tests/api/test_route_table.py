@@ -1,7 +1,5 @@
 """The declared routes: none hides another, and their audit phrases are documented."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 from swarmpy.api.router import Route

@@ -1,7 +1,5 @@
 """Request routing and `Expect: 100-continue`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """Which requests a manager relays to a task's node, and what it accepts from that node."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

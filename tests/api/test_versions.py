@@ -1,7 +1,5 @@
 """Supported API versions are swarmpy's plus those of the current Engine."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -6,8 +6,6 @@ Nothing is installed. An image has only the listed files, their libraries, and b
 official images: `sh -c "a && b"` stays PID 1 there, and ignores SIGTERM.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import io

@@ -10,8 +10,6 @@ They all serve the same pages, and name their release in the header `X-Release`:
 When a database is unreachable, they answer 503 and name its service in `X-Unavailable`.
 """
 
-from __future__ import annotations
-
 import shutil
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -3,8 +3,6 @@
 It runs on the lab's client node, and never repeats a request. `Client` is the test's handle on it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

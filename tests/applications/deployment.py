@@ -1,7 +1,5 @@
 """An application on a cluster: its working copy, the commands that release it, and the verdict on its requests."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

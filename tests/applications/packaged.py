@@ -3,8 +3,6 @@
 python -m tests.applications.packaged     download the missing ones into ~/.cache/swarmpy-images
 """
 
-from __future__ import annotations
-
 import hashlib
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A spike of visitors at sites whose pages sleep, cured by the command that `status` prints."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

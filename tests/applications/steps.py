@@ -1,7 +1,5 @@
 """What a user does to an application. Each step begins and ends with a good release that serves."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 SWARMPY_STEPS=crash,drain pytest tests/applications -k node -s     some steps of one application
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

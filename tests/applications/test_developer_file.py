@@ -1,7 +1,5 @@
 """A typical developer's Compose file deploys as it is, and keeps the data of Redis and PostgreSQL."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The suite's own parts, without a cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A followed Django site with ordinary health checks comes through three accidents with no command."""
 
-from __future__ import annotations
-
 import shutil
 import time
 

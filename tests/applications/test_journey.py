@@ -3,8 +3,6 @@
 A client writes and reads through every node meanwhile. A new promise becomes one more step.
 """
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

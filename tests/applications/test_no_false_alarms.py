@@ -3,8 +3,6 @@
 Each replica runs one view at a time, so this needs an idle host. On a busy one the site really fails.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import time

@@ -3,8 +3,6 @@
 SWARMPY_STEPS=crash pytest tests/applications/test_pushes.py -k isso -s     some steps of one application
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

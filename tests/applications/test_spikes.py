@@ -1,7 +1,5 @@
 """Each kind of site survives a spike by the printed command. `pytest -s` shows its figures beside nginx's."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

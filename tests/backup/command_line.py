@@ -1,7 +1,5 @@
 """Fixtures that run the backup commands against a real API server."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable

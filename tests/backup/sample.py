@@ -1,7 +1,5 @@
 """A backup that version 0.2.0 wrote, and its passphrase."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 SAMPLE = Path(__file__).with_name("0.2.0.backup")

@@ -1,7 +1,5 @@
 """Restoring a backup that was taken during a root CA rotation."""
 
-from __future__ import annotations
-
 import os
 from typing import Literal
 

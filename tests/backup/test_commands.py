@@ -1,7 +1,5 @@
 """`swarmpy backup`, `restore` and `node reconnect` against a real API server."""
 
-from __future__ import annotations
-
 import getpass
 import io
 import stat

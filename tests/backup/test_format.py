@@ -1,7 +1,5 @@
 """The backup file format."""
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 

@@ -1,7 +1,5 @@
 """The state that a restored cluster begins with."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

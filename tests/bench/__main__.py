@@ -11,8 +11,6 @@ and its section is left unchanged. Only beside_swarm writes partial results, wit
 the running benchmark cleans up first.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

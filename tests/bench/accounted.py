@@ -6,8 +6,6 @@ SIGUSR1 writes the account since the last signal to FOLDER. An idle daemon runs 
 profiler, and a tracing one hides that most of the cost is waking up with cold caches.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

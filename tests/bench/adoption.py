@@ -11,8 +11,6 @@ The routing mesh, firewall and encryption are excluded because their cost does n
 endpoints. The Engine is excluded too; reading 1,000 containers from it takes additional time.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import subprocess
@@ -20,7 +18,7 @@ import tempfile
 import time
 from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import uvloop
@@ -40,7 +38,6 @@ from tests.bench.results import OURS, Samples, table
 from tests.contracts.netlab import Lab, ip
 from tests.report import Report
 
-T = TypeVar("T")
 NODE, LOCAL, NETWORK, MTU = "n1", "10.99.0.1", "net1", 1450
 
 
@@ -210,7 +207,7 @@ def main() -> None:
         report.add(*table(notes.figures))
 
 
-def run_in_lab(work: Callable[[Lab, Path], Coroutine[Any, Any, T]]) -> T:
+def run_in_lab[T](work: Callable[[Lab, Path], Coroutine[Any, Any, T]]) -> T:
     """Run `work` with temporary namespaces and a temporary directory."""
     lab = Lab()
     with tempfile.TemporaryDirectory() as directory:

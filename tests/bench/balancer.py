@@ -10,8 +10,6 @@ wakeups. (`tests.bench.throughput` uses a separate server process.) The baseline
 container on a user-defined network pays for the Engine's resolver rules in any case.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

@@ -9,8 +9,6 @@ calls, and container times come from Engine events. A failed case is listed in t
 recreated.
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import json
@@ -210,7 +208,7 @@ def failover(one: Contender, notes: Samples, what: str, killed: str) -> None:
     def written() -> bool:
         try:
             one.create(f"after-{time.time_ns()}", 0, asked=other, timeout=WRITE_TIMEOUT)
-        except (ApiCallError, OSError, http.client.HTTPException):
+        except ApiCallError, OSError, http.client.HTTPException:
             return False
         return True
 

@@ -11,8 +11,6 @@ affects both. With `--profile`, the daemons run under a profiler and the most ex
 the times are inflated, so only the ranking is meaningful.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import pstats

@@ -5,8 +5,6 @@ python -m tests.bench.canary_judge [--steps 400]
 The peer is a fixed threshold, the usual rule of rollout controllers. It sees the same requests.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import statistics

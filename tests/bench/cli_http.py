@@ -5,8 +5,6 @@
 Each round runs `service ls` against a lab's manager once with each client, and times the whole process.
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import os

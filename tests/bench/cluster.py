@@ -5,8 +5,6 @@
 Uses a temporary lab of 3 managers and 2 workers.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Common Docker API interface to Docker Swarm and swarmpy clusters on the nodes of a lab."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os
@@ -351,5 +349,5 @@ def _listen(connection: socket.socket, watched: EventLog) -> None:
         reply.begin()
         while line := reply.readline():
             _add(watched, line)
-    except (OSError, ValueError, http.client.HTTPException):
+    except OSError, ValueError, http.client.HTTPException:
         return  # the stream was closed locally, or the node was killed

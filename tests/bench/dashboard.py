@@ -5,8 +5,6 @@
 The API server, `swarmpy dashboard` and Chromium are real. The cluster state is in memory, without Raft or agents.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -11,8 +11,6 @@ Reports responses per second of wall time and per second of server CPU time. The
 core when the load generator shares the host.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import functools

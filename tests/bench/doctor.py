@@ -3,8 +3,6 @@
 python -m tests.bench.doctor [--nodes 50] [--tasks 2000] [--rounds 5]
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import time

@@ -2,8 +2,6 @@
 peers.
 """
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import json

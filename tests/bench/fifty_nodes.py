@@ -8,8 +8,6 @@ ends with the leader's machine being killed. The exit status is 1 if a step exce
 swarmpy marks a live node down.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import http.client

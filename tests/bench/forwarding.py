@@ -7,8 +7,6 @@ time in milliseconds; the batch time includes generating the commands and starti
 the median time to create and remove a veth pair, over 20 pairs.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -6,8 +6,6 @@ Each cluster has a lab of its own. All are measured in the same seconds, because
 With `--profile`, the present code also prints what each of its loops costs, which adds a little to its total.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import tempfile

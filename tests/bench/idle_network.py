@@ -8,8 +8,6 @@ The peers run in a separate process. Reports the CPU time of this process and it
 of one core.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import multiprocessing

@@ -3,8 +3,6 @@
 python -m tests.bench.images [--megabytes 200] [--rounds 3]        (as root)
 """
 
-from __future__ import annotations
-
 import argparse
 import base64
 import os

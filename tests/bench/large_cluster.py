@@ -8,8 +8,6 @@ process; with `--report` they also report their tasks as running. A stall is a p
 event loop is blocked, including time spent in the stubs.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import tempfile

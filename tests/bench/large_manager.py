@@ -6,8 +6,6 @@ The manager uses the real Raft log, RPC transport and disk. The in-memory agents
 report them as running.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

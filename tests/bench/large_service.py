@@ -9,8 +9,6 @@ Agent status updates are applied between iterations and are not timed. Other loa
 results.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import time

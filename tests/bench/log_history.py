@@ -3,8 +3,6 @@
 python -m tests.bench.log_history [--rounds 3] [--seconds 5] [--write]        (as root, after `tools/setup.sh bench`)
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

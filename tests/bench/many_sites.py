@@ -6,8 +6,6 @@ A site answers once every live node's proxy serves it. The limit is the time in 
 start as many plain containers, beside their sites. The exit code is 1 if a site does not answer in time.
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import itertools
@@ -42,7 +40,7 @@ def answers(address: str, site: str) -> bool:
     try:
         connection.request("GET", "/", headers={"Host": f"{site}.test"})
         return connection.getresponse().status == 200
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
     finally:
         connection.close()

@@ -6,8 +6,6 @@
 Under emulation only ratios and counts are meaningful, not absolute times.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -4,8 +4,6 @@ The image is built from the host's nginx (Debian: nginx-light) and its shared li
 Engine and pushed to the lab's registry.
 """
 
-from __future__ import annotations
-
 import io
 import shutil
 import subprocess

@@ -7,8 +7,6 @@ workers, only one witness remains). Creates a global service, sends requests fro
 and prints how many requests failed and when. Then restarts the node and removes the service.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -6,8 +6,6 @@ A Docker Swarm in a separate lab gets the same commands, interleaved so that bac
 are also read directly from the Engine that runs the task.
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import os

@@ -5,8 +5,6 @@
 SIGUSR1 starts profiling the main thread. SIGUSR2 stops it and writes the profile to FOLDER.
 """
 
-from __future__ import annotations
-
 import cProfile
 import runpy
 import signal

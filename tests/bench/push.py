@@ -6,8 +6,6 @@ A change is live when a visitor first gets it. A commit is pushed at a random mo
 stack that is followed with default settings.
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import os

@@ -5,8 +5,6 @@ being measured. Both clients use about the same CPU per write (`Load.client`, in
 a few bytes in, batched into one system call when many writes are in flight.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import struct

@@ -10,8 +10,6 @@ uses gRPC for etcd and a minimal endpoint in front of `RaftLog.propose` for swar
 throughout. The load alternates between them, in reverse order each round.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -6,8 +6,6 @@ Each member has a minimal TCP endpoint for proposals, so that its client costs t
 reads JSON commands from stdin, one per line, writes a response line for each, and exits on EOF.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -10,8 +10,6 @@ log or snapshot.
 time during a stall. "Max write latency" covers small writes issued every 50 ms in the background.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import struct

@@ -3,8 +3,6 @@
 python -m tests.bench.raft_store FOLDER NAME
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 import sys

@@ -3,8 +3,6 @@
 python -m tests.bench.releases [--stacks 100]
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import hashlib

@@ -5,8 +5,6 @@ python -m tests.bench.replication [--seconds 8] [--rounds 3] [--write]        (a
 It runs on two nodes in User-mode Linux, whose disks and network are slow. Only the ratios carry over.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import shlex

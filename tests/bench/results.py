@@ -1,7 +1,5 @@
 """Benchmark samples and their Markdown tables."""
 
-from __future__ import annotations
-
 import statistics
 
 OURS = "swarmpy"

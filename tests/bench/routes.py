@@ -3,8 +3,6 @@
 python -m tests.bench.routes [--rounds 5] [--seconds 3] [--routes 500] [--write]        (as root)
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import os
@@ -86,7 +84,7 @@ def memory(cluster: Cluster, node: str, pattern: str) -> float:
         list(map(int, re.findall(rf"^{field}:\s*(\d+)", text, re.MULTILINE)))
         for field in ("Rss", "Anonymous", "Pss_Anon")
     )
-    return (sum(own) + max(map(int.__sub__, resident, anonymous))) / 1024
+    return (sum(own) + max(map(int.__sub__, resident, anonymous, strict=False))) / 1024
 
 
 def requests_per_second(cluster: Cluster, who: str, seconds: int) -> float:

@@ -3,8 +3,6 @@
 It sees iptables rules too, as long as the Engines use iptables-nft.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

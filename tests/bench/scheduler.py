@@ -17,8 +17,6 @@ half of the nodes go down and their tasks are rescheduled in steps, between whic
 messages.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -3,8 +3,6 @@
 python -m tests.bench.snapshots [--megabytes 300 3000] [--rounds 2] [--write]        (as root)
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

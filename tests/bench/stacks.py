@@ -3,8 +3,6 @@
 python -m tests.bench.stacks [--services 50] [--rounds 3] [--release VERSION] [--write]     (as root)
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import subprocess

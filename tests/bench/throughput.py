@@ -20,8 +20,6 @@ Reports medians over the rounds. Ratios to the baseline path are computed within
 background load affects both alike.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

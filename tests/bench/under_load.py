@@ -6,8 +6,6 @@ Uses a lab of 3 managers and 2 workers with four nginx tasks. An external client
 several nodes, with no rate limit, on new or keep-alive connections.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable
 

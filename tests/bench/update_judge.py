@@ -3,8 +3,6 @@
 python -m tests.bench.update_judge [--updates 400]
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import statistics

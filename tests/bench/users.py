@@ -5,8 +5,6 @@
 Creates a lab of 3 managers. The client runs on the manager that it asks, so that no network is measured.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

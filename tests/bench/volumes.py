@@ -3,8 +3,6 @@
 python -m tests.bench.volumes [--megabytes 1000] [--rounds 3]        (as root)
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

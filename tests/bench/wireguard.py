@@ -6,8 +6,6 @@ Both tunnels join the same two lab nodes, with the same implementation and MTU. 
 host to host. The other carries it from a container through a VIP and VXLAN to a container.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

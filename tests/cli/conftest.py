@@ -1,7 +1,5 @@
 """CLI test fixtures: a fake daemon, and runners for the swarmpy and docker CLIs."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

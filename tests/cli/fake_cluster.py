@@ -1,7 +1,5 @@
 """In-memory state of the fake daemon: nodes, services and tasks with consistent versions and names."""
 
-from __future__ import annotations
-
 import copy
 import json
 from typing import Any

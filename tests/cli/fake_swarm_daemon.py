@@ -4,8 +4,6 @@ It keeps services, tasks and nodes consistent (versions, previous specs, names),
 advances tasks a few states each time they are listed. It serves both `swarmpy` and the real `docker` CLI.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 import re

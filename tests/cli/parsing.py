@@ -1,7 +1,5 @@
 """Lists the CLI's commands, and parses flags without running a command."""
 
-from __future__ import annotations
-
 from swarmpy.cli.parser import registry as commands
 from swarmpy.cli.parser.definitions import Command, ParsedArgs
 from swarmpy.cli.parser.flags import parse

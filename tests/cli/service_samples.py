@@ -1,7 +1,5 @@
 """Flags for `service create` and `service update`, and a service spec with many fields set."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.cli.fake_cluster import NET_B

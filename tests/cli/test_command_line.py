@@ -1,7 +1,5 @@
 """General CLI tests: help, completion, the reference page, import cost and value parsers."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Reading registry credentials from Docker's configuration, and errors for malformed files."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Error messages and exit codes, compared with docker's where it has the command."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """The sections of `swarmpy --help`, and the examples in the help of commands."""
 
-from __future__ import annotations
-
 import shlex
 from importlib import import_module
 from itertools import takewhile

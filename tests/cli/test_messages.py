@@ -1,7 +1,5 @@
 """Error messages of the CLI: suggestions, causes and hints."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

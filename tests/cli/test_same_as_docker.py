@@ -3,8 +3,6 @@
 Both clients use the same fake daemon. Deliberate differences are tested elsewhere.
 """
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """What the CLI says before an upgrade, against a real API server."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

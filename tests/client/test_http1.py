@@ -1,7 +1,5 @@
 """The CLI's HTTP client: message framing, and responses that are malformed or cut short."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from io import BytesIO

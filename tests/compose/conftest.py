@@ -1,7 +1,5 @@
 """Runs each test in an empty working directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Seeded Compose projects: many services, each of which sets one key in a base file and again on top of it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from random import Random

@@ -1,7 +1,5 @@
 """The form in which a service spec is compared with the result of importing and deploying it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

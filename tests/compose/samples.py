@@ -1,7 +1,5 @@
 """Sample Compose files, and helpers that write and convert them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

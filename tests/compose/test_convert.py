@@ -1,7 +1,5 @@
 """Conversion of Compose files to API specs."""
 
-from __future__ import annotations
-
 import base64
 import os
 

@@ -3,8 +3,6 @@
 $SWARMPY_COMPOSE names another Compose program to compare with, and $SWARMPY_COMPOSE_SEEDS the number of projects.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Differential tests: what `docker stack config` makes of the files converts to the same specs."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Export of API objects to stack files: a seeded round trip through the loader, and what is reported."""
 
-from __future__ import annotations
-
 import base64
 import copy
 import json

@@ -1,7 +1,5 @@
 """Files that were written for `docker compose`, and their deployment over a stack of swarmpy 0.2.0."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

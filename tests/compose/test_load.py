@@ -1,7 +1,5 @@
 """Loading: interpolation, env files, merging, `include`, `extends`, profiles and limits."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

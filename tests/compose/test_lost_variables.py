@@ -1,7 +1,5 @@
 """Variables that running services got from the environment, and that a deployment would take away."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy import compose

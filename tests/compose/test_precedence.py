@@ -1,7 +1,5 @@
 """`--env-file` means what it does in Compose, and warnings name the variables where that surprises."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

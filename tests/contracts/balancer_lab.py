@@ -1,7 +1,5 @@
 """A client and three backends on one bridge, and the fixture `balancer` on the real kernel."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

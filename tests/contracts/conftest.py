@@ -1,7 +1,5 @@
 """Fixtures for a real Engine, started once per suite and emptied after each test."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -4,8 +4,6 @@ Between two such calls an adapter only reads, so this covers every distinct cras
 links, see overlay_crash.py.
 """
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 from collections.abc import Awaitable, Callable, Iterator

@@ -3,8 +3,6 @@
 It provides an image built from the system's static busybox, and can be killed, frozen and cleaned up.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import os
@@ -105,7 +103,7 @@ class PrivateEngine:
         try:
             with docker.APIClient(self.url, version="auto", timeout=5) as client:
                 return bool(client.ping())
-        except (docker.errors.DockerException, requests.exceptions.RequestException):
+        except docker.errors.DockerException, requests.exceptions.RequestException:
             return False
 
     def load_image(self, name: str = IMAGE) -> None:

@@ -1,7 +1,5 @@
 """Two nodes for the contract of `Replicas`, on the model or on one real kernel, and the steps that tests share."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -5,8 +5,6 @@ A persona selects a container's behaviour: serve (stops on SIGTERM), stubborn (i
 limit), broken (fails to start), probed and sick (have health checks).
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

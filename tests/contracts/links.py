@@ -1,7 +1,5 @@
 """The two ends of a `ports.CopyLink` in one process."""
 
-from __future__ import annotations
-
 import asyncio
 
 

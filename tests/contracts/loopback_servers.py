@@ -1,7 +1,5 @@
 """HTTP and HTTPS servers on the loopback address, for the ACME contracts."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time

@@ -1,7 +1,5 @@
 """Nodes, backends and clients in network namespaces, for the routing mesh over IPv6."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager

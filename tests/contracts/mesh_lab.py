@@ -1,7 +1,5 @@
 """Nodes, backends and clients in network namespaces, for the routing mesh over IPv4."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Nodes in network namespaces whose routing mesh runs on the real overlay."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Also provides an EndpointHandler that creates links with `ip`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import threading

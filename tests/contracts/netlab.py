@@ -5,8 +5,6 @@ namespace, isolated from the host's links and rules. Servers are sockets opened 
 by one thread of this process.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

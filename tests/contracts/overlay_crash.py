@@ -6,8 +6,6 @@ Reads one JSON line ([call, arguments, step]) and prints the child's exit status
 single-threaded process makes each crash take milliseconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -3,8 +3,6 @@
 Each real node is a namespace, connected to the other by a veth pair. All names include the PID.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

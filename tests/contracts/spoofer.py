@@ -3,8 +3,6 @@
 `send` simulates remote packets. `process` starts a subprocess, for tests where the socket owner matters.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Packet capture on a link, with counts by protocol, port and payload."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

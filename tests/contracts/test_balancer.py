@@ -3,8 +3,6 @@
 To test another implementation, add a factory to FACTORIES in balancer_lab.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Container options on a real Engine: the Engine accepts them and the kernel applies them."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Who gets a query for 127.0.0.11 while the Engine's resolver runs, is gone, hangs or refuses, on the real kernel."""
 
-from __future__ import annotations
-
 import select
 import socket
 import time

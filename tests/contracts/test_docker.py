@@ -1,7 +1,5 @@
 """Tests specific to the real Engine adapter: truncated, slow and malformed responses, and socket handling."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

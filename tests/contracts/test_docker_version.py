@@ -1,7 +1,5 @@
 """The Engine starts two programs for each GET /version, so a slow Engine must never get many of them."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The network driver against a real Engine, used as described in docs/design/networking.md."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

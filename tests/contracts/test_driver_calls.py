@@ -1,7 +1,5 @@
 """The network driver's HTTP protocol without an Engine, for cases that a real Engine cannot produce."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

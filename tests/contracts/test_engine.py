@@ -4,8 +4,6 @@ They cover every guarantee in ports/engine.py that the agent relies on. Any diff
 bug.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Finding the Engine's firewall rules with each backend, and whether it should have any."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

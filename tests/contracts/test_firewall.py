@@ -5,8 +5,6 @@ VXLAN device has its socket on the underlay and lives in the network's namespace
 first member on a masquerading bridge. Frames are captured after decapsulation.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Simulation results are valid only if the two behave alike. Packet-level cases (f
 containers, other tables) are in test_firewall.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Coroutine, Iterator

@@ -1,7 +1,5 @@
 """Conntrack on the real kernel: half-closed connections through the routing mesh, and host-mode ports."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -3,8 +3,6 @@
 The Engine is Debian 13's, or the one that is unpacked in $SWARMPY_ENGINE_DIR.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

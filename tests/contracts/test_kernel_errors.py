@@ -1,7 +1,5 @@
 """The adapters raise NetworkError when sockets run out or a link disappears, so the agent can continue."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

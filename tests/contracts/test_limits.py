@@ -1,7 +1,5 @@
 """Admission agrees with a real Engine: what it refuses cannot run, and what is just within a limit runs."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Which connections reach a server that listens on one address of its container, on the real kernel."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The worker reports correct task states while a real Engine is killed, restarted and frozen."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

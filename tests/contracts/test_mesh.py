@@ -5,8 +5,6 @@ between those and two backends. As under the Engine, each backend has a second l
 external client is on the underlay.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 from collections import Counter

@@ -5,8 +5,6 @@ must detect the partial state, and repair or remove it. Uses the first node of t
 Docker's iptables rules.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import Counter

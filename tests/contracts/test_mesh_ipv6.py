@@ -4,8 +4,6 @@ The topology follows test_mesh.py. One backend has an IPv6 default route and the
 has none. A remote client sits behind a router and a link with a small MTU.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections import Counter

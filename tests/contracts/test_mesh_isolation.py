@@ -4,8 +4,6 @@ They cover loopback ports, sources that the administrator blocks, and restricted
 dual-stack nodes of test_mesh_ipv6.py.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The loopback addresses on which a node serves published ports, on the real kernel."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

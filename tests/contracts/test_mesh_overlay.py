@@ -4,8 +4,6 @@ There are two nodes, a backend on the second, and an external client. Traffic en
 the backend over VXLAN with the client's address.
 """
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import tempfile

@@ -1,7 +1,5 @@
 """ChangeMonitor: notifications for all state that the balancers depend on, and overrun handling."""
 
-from __future__ import annotations
-
 import errno
 import os
 import struct

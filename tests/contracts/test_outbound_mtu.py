@@ -1,7 +1,5 @@
 """Containers on a bridge with an MTU of 1500, behind an uplink that silently drops packets over 1450."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

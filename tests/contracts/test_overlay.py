@@ -3,8 +3,6 @@
 The second half needs the real kernel: packets on the wire, sizes, counters and threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

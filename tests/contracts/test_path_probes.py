@@ -1,7 +1,5 @@
 """Path probes on the real kernel, with VXLAN between two nodes and a real DNS server."""
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os

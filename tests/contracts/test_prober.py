@@ -1,7 +1,5 @@
 """Contract tests for ports.Prober: the simulated one in virtual time, and the real one in namespaces."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

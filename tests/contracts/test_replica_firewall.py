@@ -1,7 +1,5 @@
 """The firewall of replicated volumes, between network namespaces."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The contract of `Replicas`. It runs here on the model, and in tests/uml/test_drbd.py on the kernel's DRBD."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

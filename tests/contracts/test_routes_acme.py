@@ -1,7 +1,5 @@
 """The ACME port's contract, for the simulator's CA and for the real client against Pebble on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """MountWatcher detects a namespace as soon as it is mounted, and then stops watching."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

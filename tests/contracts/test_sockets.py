@@ -1,7 +1,5 @@
 """Contract tests for ports.Sockets, with real processes in namespaces and with simulated containers."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -1,7 +1,5 @@
 """The `Volumes` contract, on the fake and on a real Engine."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import tarfile

@@ -1,7 +1,5 @@
 """Path choice across real NATs: the agents' reconcilers and the leader's planners, without daemons or Engines."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable

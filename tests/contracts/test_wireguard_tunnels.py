@@ -3,8 +3,6 @@
 Three nodes share a LAN with an outsider, which is also their default gateway.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

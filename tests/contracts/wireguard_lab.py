@@ -4,8 +4,6 @@ SWARMPY_WIREGUARD=kernel selects the kernel's backend (tests/qemu), and the defa
 wireguard-go gets a mount namespace, because all of them would name their control sockets alike.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Helpers for end-to-end tests: commands against a real cluster, and waits with deadlines."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A PostgreSQL stack in a lab, and a client that writes to it through the routing mesh."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

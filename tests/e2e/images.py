@@ -1,7 +1,5 @@
 """Inspects the images in a lab: those that the cluster lists, and those that a node stores, loads and runs."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

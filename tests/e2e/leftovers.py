@@ -1,7 +1,5 @@
 """What swarmpy must remove from its nodes by itself once all services and networks are gone."""
 
-from __future__ import annotations
-
 from swarmpy.adapters.linux.task_mounts import ROOT
 from swarmpy.adapters.overlay.naming import NAMESPACE_PREFIX, namespace_name
 from swarmpy.lab import lab as labs

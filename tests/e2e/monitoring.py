@@ -1,7 +1,5 @@
 """Monitors a lab: scrapes its nodes' metrics, and receives its notifications."""
 
-from __future__ import annotations
-
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.client.unixhttp import UnixHTTPConnection
 from swarmpy.lab import nodes

@@ -1,7 +1,5 @@
 """A user who runs commands on the lab's client, outside the cluster."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What the lab test and the fault cases of broken overlay paths share."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Labs for tests that cannot use the shared cluster."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

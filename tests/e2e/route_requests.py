@@ -1,7 +1,5 @@
 """Requests to a routed site in a lab, and the set-up of its certificate authority."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

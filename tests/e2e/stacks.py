@@ -1,7 +1,5 @@
 """Writes and deploys stack files in a lab, and inspects the tasks of their services."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import yaml

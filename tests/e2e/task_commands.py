@@ -1,7 +1,5 @@
 """Runs commands inside the tasks of a lab."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

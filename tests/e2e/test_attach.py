@@ -1,7 +1,5 @@
 """Standalone containers on an attachable network, run with the docker CLI on any node."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Autolock in a real cluster, with swarmpy's CLI and Docker's."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

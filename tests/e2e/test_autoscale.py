@@ -1,7 +1,5 @@
 """Autoscaling under real CPU load, and its interplay with both CLIs."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

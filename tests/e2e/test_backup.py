@@ -1,7 +1,5 @@
 """Disaster recovery: all managers are destroyed, and the cluster serves again from a backup."""
 
-from __future__ import annotations
-
 import re
 import stat
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Root CA rotation in a real cluster: under load, with an offline node, and with Docker's CLI."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """One quick case of each kind of fault, checked from outside. `python -m tests.faults` runs them all."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

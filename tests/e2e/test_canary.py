@@ -1,7 +1,5 @@
 """Canaries under load: a version that answers 500 is aborted, and a good one is promoted."""
 
-from __future__ import annotations
-
 import json
 import time
 

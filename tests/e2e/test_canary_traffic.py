@@ -1,7 +1,5 @@
 """A canary's share on every way to a service, and the figures of its requests."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Everyday commands against a real cluster, with the swarmpy and docker CLIs."""
 
-from __future__ import annotations
-
 import json
 import sys
 

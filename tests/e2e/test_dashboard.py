@@ -1,7 +1,5 @@
 """The dashboard in Chromium, against a real cluster that loses a node."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """A task leaves its data only when someone has asked for that, on real Engines."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

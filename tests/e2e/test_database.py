@@ -1,7 +1,5 @@
 """Real PostgreSQL from an ordinary Compose file keeps every acknowledged row, on a new three-node cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The features that depend most on the Engine's version, on Debian 13's Engine with buildx."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

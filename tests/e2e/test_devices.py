@@ -1,7 +1,5 @@
 """Devices and privileged tasks on real Engines."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Disk space on real Engines: usage figures, the removal of images, log rotation, and small file systems."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

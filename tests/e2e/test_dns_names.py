@@ -1,7 +1,5 @@
 """A DNS name follows real nodes, as BIND's answers show. Run it with -s to see the times."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """`net doctor` on a real cluster: healthy state, automatic repairs, and problems that need an operator."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

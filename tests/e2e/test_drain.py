@@ -1,7 +1,5 @@
 """Planned changes do not take a healthy service down: drains, impossible specs and start-first updates."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.e2e.cluster import WEB_2, Cluster, wait_until

@@ -1,7 +1,5 @@
 """Planned moves of services whose registry login has expired."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterator

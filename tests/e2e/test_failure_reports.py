@@ -1,7 +1,5 @@
 """Failing tasks, rollbacks and ineffective edits are reported, against a real cluster."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Times are printed (pytest -s), not asserted: the simulator bounds them in virtua
 measures them on a real cluster.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 

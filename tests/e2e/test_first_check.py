@@ -1,7 +1,5 @@
 """On real Engines, a task with an infrequent health check gets traffic as soon as it can pass that check."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

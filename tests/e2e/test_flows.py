@@ -1,7 +1,5 @@
 """Long-lived flows and logs on real Engines: UDP senders, half-closed connections, the order of log lines."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import ExitStack

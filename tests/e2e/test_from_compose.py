@@ -1,7 +1,5 @@
 """Projects that were written for `docker compose`, run by Compose itself and on three nodes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

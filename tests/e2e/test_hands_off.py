@@ -3,8 +3,6 @@
 With `pytest -s`, the tests print the failed requests and what an operator sees.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """Failing health checks on real Engines, with the usual settings: every 5 s, five retries, no start period."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Conflicts with what the hosts use, on a real cluster."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A host's routine events, on real Engines: the Engine restarts, and a firewall reload erases its rules."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Cloned and rejoined nodes, a pruned Engine, and platforms that follow the image."""
 
-from __future__ import annotations
-
 import json
 import shutil
 

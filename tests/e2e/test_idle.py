@@ -3,8 +3,6 @@
 The budgets are for the quietest of a few minutes, because a busy host can cause retries.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """Data in an image's `VOLUME` or in a container's own layer, on real Engines."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing

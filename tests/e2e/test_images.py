@@ -1,7 +1,5 @@
 """`swarmpy image` and `stack deploy --build` on real Engines."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

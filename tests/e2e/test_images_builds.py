@@ -1,7 +1,5 @@
 """`stack deploy --build` with buildx, beside Docker Compose, and images with several platforms."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """After a command has succeeded, the tasks run the image that its name meant."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

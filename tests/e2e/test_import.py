@@ -1,7 +1,5 @@
 """`swarmpy import` from a real Docker swarm, and the steps of docs/how-to/migrate-from-swarm.md."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Joins, leaves and role changes. Rejected commands print one error and change nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Error messages, escaping and daemon start-up in a real cluster."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

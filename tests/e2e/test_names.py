@@ -1,7 +1,5 @@
 """What names mean inside real containers of two stacks, and servers that listen on their hostname."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

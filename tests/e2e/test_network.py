@@ -1,7 +1,5 @@
 """Overlay networks on real Engines: DNS, VIPs, the routing mesh and zero-downtime changes."""
 
-from __future__ import annotations
-
 import json
 import re
 from functools import partial

@@ -1,7 +1,5 @@
 """Network faults on a real cluster: concurrent creates, partitions, removal races and mass starts."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """Notifications and `doctor --cluster` in a real cluster. The webhook listens on the lab's outside client."""
 
-from __future__ import annotations
-
 import json
 import time
 

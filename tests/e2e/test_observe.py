@@ -1,7 +1,5 @@
 """The audit log, metrics, `events`, `version` and `service restart` in a real cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The how-to's scripts rotate the password of real PostgreSQL under load, and no request fails."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The Compose file and every command of the PostgreSQL how-to, read from the page, with two major versions."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Zero-downtime deploys of programs that take two seconds to listen, on real Engines."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """`service rebalance` in a real cluster: under load, and with a replacement that cannot start."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

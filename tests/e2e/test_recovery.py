@@ -1,7 +1,5 @@
 """Recovery from permanent quorum loss: one manager forces a new cluster, and the others rejoin Raft."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Bad releases on real nodes: beside a busy worker, behind a proxy, during a fault and by single requests."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

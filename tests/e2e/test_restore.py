@@ -1,7 +1,5 @@
 """A restore of a backup that is older than the running services, with real Engines and client traffic."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests on real nodes while a service behind their route is replaced, and an upload during an update."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -3,8 +3,6 @@
 With `pytest -s`, the test prints how long each step took.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import time

@@ -1,7 +1,5 @@
 """Chromium loads a site with hashed assets through two nodes, while its three replicas are updated."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

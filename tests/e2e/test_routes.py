@@ -1,7 +1,5 @@
 """Routes on real nodes: HAProxy in the ingress namespace, from the first route to the last."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Certificates on real nodes, from the lab's Pebble."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

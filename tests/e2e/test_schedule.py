@@ -1,7 +1,5 @@
 """Scheduled jobs and `service run` with real Engines and both CLIs."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

@@ -3,8 +3,6 @@
 With `pytest -s`, the test prints the failed requests and the timeline.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

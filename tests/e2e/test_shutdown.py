@@ -1,7 +1,5 @@
 """A node whose host shuts down stops its tasks gracefully. `python -m tests.qemu --reboot` covers systemd's part."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

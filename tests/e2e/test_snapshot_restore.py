@@ -1,7 +1,5 @@
 """Restores from snapshots with real restic: of one volume, and of a destroyed cluster in a new lab."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

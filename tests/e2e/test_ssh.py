@@ -1,7 +1,5 @@
 """`-H ssh://` and `node add` against real nodes, each with a real ssh server."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """`swarmpy stats` against real containers."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

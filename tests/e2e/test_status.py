@@ -1,7 +1,5 @@
 """`swarmpy status` in a real cluster: someone who starts from it finds the cause of each fault."""
 
-from __future__ import annotations
-
 import json
 import shlex
 

@@ -1,7 +1,5 @@
 """`exec`, `cp` and `port-forward` from a manager to a task on a worker, with both CLIs."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """`stack deploy` takes nothing away by accident, and what it prints is true when it exits."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

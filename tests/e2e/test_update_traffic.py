@@ -1,7 +1,5 @@
 """Updates and canaries that hang on one of two pages, with clients that give up first."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

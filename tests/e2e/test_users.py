@@ -1,7 +1,5 @@
 """Users and their tokens, from the client outside the cluster."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

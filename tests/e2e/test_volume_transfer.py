@@ -1,7 +1,5 @@
 """`swarmpy volume` and `node update --move-volumes` on real Engines."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

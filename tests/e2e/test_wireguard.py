@@ -1,7 +1,5 @@
 """The WireGuard underlay on labs whose nodes are behind NAT. Each case has a lab of its own."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """A Traefik image for the lab, from the program that `tools/setup.sh` installs."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 

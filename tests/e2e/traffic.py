@@ -1,7 +1,5 @@
 """Client traffic from outside the cluster."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Reads the unlock key from a command's output."""
 
-from __future__ import annotations
-
 import re
 
 

@@ -1,7 +1,5 @@
 """Reads and waits for the WireGuard paths between a lab's nodes."""
 
-from __future__ import annotations
-
 import json
 
 from tests.e2e.cluster import Cluster, wait_until

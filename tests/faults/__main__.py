@@ -15,8 +15,6 @@
 Requires root and a Docker Engine. Exits with 0 only if every case passed, and with 2 if a case could not run.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import os

@@ -1,7 +1,5 @@
 """Runs fault cases in sequence and checks the cluster's guarantees after each."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """Fault cases for processes, nodes, networks and identities. Each injects a fault and then undoes it."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Fault cases for full, slow, failing and corrupt disks, and for clock jumps."""
 
-from __future__ import annotations
-
 import random
 import signal
 import subprocess

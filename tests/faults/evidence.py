@@ -1,7 +1,5 @@
 """Checks that an injected fault took effect. Without them, a fault that did nothing would pass."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The workload that runs beside each fault: a routed site, its database, users' tokens and snapshots."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import math
@@ -176,7 +174,7 @@ class Tokens(Feature):
         try:
             with client.request("GET", "/_ping", {}, b"", 2 * timeout_scale()) as (connection, response):
                 connection.close()
-        except (OSError, CommandError):
+        except OSError, CommandError:
             return False
         if user in self.valid:
             assert response.status != 401, f"{manager} refuses the valid token of user {user['ID']}"

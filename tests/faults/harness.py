@@ -1,7 +1,5 @@
 """Harness for fault cases: a cluster and its clients, with helpers to inject faults, wait and inspect."""
 
-from __future__ import annotations
-
 import json
 import random
 import signal

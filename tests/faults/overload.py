@@ -8,8 +8,6 @@ seeds, starting at `--seeds`. Exits with 0 only if there was no election, no cli
 seed failed. Requires root and a Docker Engine.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

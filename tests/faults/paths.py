@@ -1,7 +1,5 @@
 """Fault cases that break the overlay between live nodes, with visitors whom the cluster can steer."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import time

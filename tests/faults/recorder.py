@@ -5,8 +5,6 @@ threads in this process and use the managers' API sockets, which network faults 
 failure they see is the cluster's.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import random

@@ -5,8 +5,6 @@ order of values is therefore known. A history is linearizable exactly when no re
 acknowledged or read before it started, or more than what was sent before it ended.
 """
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Fault cases in which one replica of the site stays up, but fails its requests."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Statistics and Markdown tables for a fault campaign."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections import Counter

@@ -1,7 +1,5 @@
 """The fault case in which sites get more visitors than they can serve."""
 
-from __future__ import annotations
-
 from tests.applications import spike
 from tests.faults.cases import case
 from tests.faults.harness import Harness, with_undo

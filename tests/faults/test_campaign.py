@@ -1,7 +1,5 @@
 """Case selection by name, family and kill count, and handling of aborted cases."""
 
-from __future__ import annotations
-
 import random
 import socket
 import subprocess

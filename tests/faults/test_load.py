@@ -1,7 +1,5 @@
 """The load generator: which missing responses count as failures."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

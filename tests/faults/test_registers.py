@@ -1,7 +1,5 @@
 """The consistency checkers, compared with the simulator's linearizability search."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Statistics in the campaign report."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

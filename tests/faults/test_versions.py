@@ -1,7 +1,5 @@
 """The synthetic next version can be built from this one, and the two are as compatible as promised."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

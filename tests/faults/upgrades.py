@@ -1,7 +1,5 @@
 """Fault cases for rolling upgrades and downgrades, following docs/how-to/upgrade.md."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Builds a synthetic next version of swarmpy: a copy of this one with the changes typical of a release."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

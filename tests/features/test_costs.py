@@ -1,7 +1,5 @@
 """Work that must not grow with the rest of the cluster. tests/bench/interfaces has the times."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from types import SimpleNamespace

@@ -7,8 +7,6 @@
 A failing round prints the minimal input and the replay command, and exits with status 1.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

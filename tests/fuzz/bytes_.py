@@ -1,7 +1,5 @@
 """Hypothesis strategies for malformed input: every msgpack format, unusual JSON and corrupted valid data."""
 
-from __future__ import annotations
-
 import json
 import struct
 import types

@@ -1,7 +1,5 @@
 """Runs one round of a fuzz target, with CPU time and memory limits on each example."""
 
-from __future__ import annotations
-
 import time
 import tracemalloc
 from typing import Any

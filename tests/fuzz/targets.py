@@ -4,8 +4,6 @@ A target is a strategy and a check. The check catches the parser's declared exce
 of any accepted input; any other exception is a failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """Runs every fuzz target on a fixed set of inputs."""
 
-from __future__ import annotations
-
 import sys
 import tracemalloc
 

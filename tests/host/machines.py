@@ -1,7 +1,5 @@
 """A machine as the installer sees it, before and after an installation."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from swarmpy.host import probe

@@ -1,7 +1,5 @@
 """The real apt and dpkg on a root directory of their own, with a repository of empty packages."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

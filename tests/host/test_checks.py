@@ -1,7 +1,5 @@
 """The findings of `swarmpy doctor`. tests/e2e/test_commands.py runs it on a real cluster."""
 
-from __future__ import annotations
-
 import socket
 from dataclasses import replace
 from datetime import UTC, datetime

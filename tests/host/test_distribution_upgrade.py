@@ -1,7 +1,5 @@
 """A release of install.sh starts after the distribution's Python was replaced, with no download."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

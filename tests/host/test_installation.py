@@ -1,7 +1,5 @@
 """The plans of `swarmpy install` and `uninstall`. `make test-vagrant` runs them on real machines."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The shell scripts, the Vagrantfile and the wheel, as far as they can be checked without a machine to install on."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

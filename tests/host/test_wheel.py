@@ -1,7 +1,5 @@
 """The wheel that `node add` builds from the running swarmpy."""
 
-from __future__ import annotations
-
 import io
 import subprocess
 import sys

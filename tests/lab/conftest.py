@@ -1,7 +1,5 @@
 """Fixture for a lab with two Engines and no cluster."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

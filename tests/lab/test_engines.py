@@ -1,7 +1,5 @@
 """Which directories `lab up --engine-dir` accepts. tests/e2e/test_debian13.py runs a lab from one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Lab errors: one line on stderr, exit status 1, and nothing created."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

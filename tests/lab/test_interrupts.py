@@ -1,7 +1,5 @@
 """Signal handling: the first signal interrupts, and later ones do not abort the cleanup."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A lab without a cluster: nodes, networking, partitions, kill and start, and cleanup."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -36,7 +34,7 @@ def leftovers(name: str) -> list[str]:
         try:
             words = (entry / "cmdline").read_bytes().decode(errors="replace")
             space = (entry / "mountinfo").read_text()
-        except (FileNotFoundError, ProcessLookupError, OSError):
+        except FileNotFoundError, ProcessLookupError, OSError:
             continue  # the process exited
         if home in words or home in space:
             found.append(f"process {entry.name}: {words}")

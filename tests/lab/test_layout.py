@@ -1,7 +1,5 @@
 """A lab's state file may come from another version, or be damaged."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """NAT routers and delayed links, together with the lab's other faults."""
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -1,7 +1,5 @@
 """Lab nodes without a cluster: Engines, networking, power loss and cleanup."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import threading
@@ -155,7 +153,7 @@ def read_proc_files(part: str) -> list[bytes]:
         if entry.name.isdigit():
             try:
                 lines.append((entry / part).read_bytes())
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 continue
     return lines
 
@@ -167,7 +165,7 @@ def namespaces() -> set[str]:
         if entry.name.isdigit():
             try:
                 found.add(os.readlink(entry / "ns/net"))
-            except (FileNotFoundError, ProcessLookupError, PermissionError):
+            except FileNotFoundError, ProcessLookupError, PermissionError:
                 continue
     return found
 

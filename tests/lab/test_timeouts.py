@@ -1,7 +1,5 @@
 """Scaling of all lab timeouts by one factor, for slow or emulated hosts."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.lab import processes

@@ -1,7 +1,5 @@
 """In-memory fakes for the manager's tests: a single-member Raft log and channels."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

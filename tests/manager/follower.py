@@ -1,7 +1,5 @@
 """The control plane of a follower, and a command for it to forward."""
 
-from __future__ import annotations
-
 from swarmpy.manager.control import ManagerControl
 from swarmpy.manager.diagnostics import NetworkDiagnostics
 from swarmpy.manager.dispatcher.notifier import AgentNotifier

@@ -1,7 +1,5 @@
 """The leader's audit lines and counters, with the real writer, admission and planners."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """The control plane on a follower: read-index reads, forwarded writes and idempotent retries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Network diagnostics across nodes in virtual time: reports, missing nodes and timeouts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 

@@ -3,8 +3,6 @@
 A plan that could never be committed would leave the cluster without a working leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Calls to a leader that is lost during the call."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarmpy.manager.manager import Manager

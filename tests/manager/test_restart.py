@@ -1,7 +1,5 @@
 """A stopped Raft log is restarted until it succeeds."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any, cast

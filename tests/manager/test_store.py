@@ -1,7 +1,5 @@
 """The manager's store and unreadable Raft entries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Unresponsive nodes in virtual time: every call has a deadline, and log streams list missing nodes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The writer: batching, results, retries and loss of leadership."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 

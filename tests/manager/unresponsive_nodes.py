@@ -1,7 +1,5 @@
 """A transport to nodes that never respond, tasks on those nodes, and virtual time to wait for them in."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """A leading writer over an in-memory log, with a clock that the test advances."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarmpy.manager.store import Store

@@ -1,7 +1,5 @@
 """Codec compatibility between nodes of different versions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """IDs, task state transitions, specs and the codec."""
 
-from __future__ import annotations
-
 import json
 import re
 

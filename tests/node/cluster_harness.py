@@ -1,7 +1,5 @@
 """A simulated cluster of whole nodes, which a test drives step by step."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -6,8 +6,6 @@ journal is not truncated and its last write is not corrupted, because that is in
 write (docs/reference/reliability.md).
 """
 
-from __future__ import annotations
-
 import argparse
 import copy
 import logging

@@ -4,8 +4,6 @@ Run it in a private mount namespace, since it mounts a tmpfs on DIRECTORY. Print
 message for each disk state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Resolution of the listen and advertise addresses, including after an address change."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Autolock on whole simulated nodes, with real encryption on their simulated disks."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -55,7 +53,7 @@ def open_keys(storage: SimStorage, key: str) -> DataKeys | None:
     """Return the data keys if exactly `key` ("" for none) opens the key file."""
     try:
         keys = DataKeys.load(SimDisk(storage), parse_unlock_key(key) if key else None)
-    except (LockedError, WrongUnlockKeyError):
+    except LockedError, WrongUnlockKeyError:
         return None
     return keys if keys.autolock == bool(key) else None
 

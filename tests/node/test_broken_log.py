@@ -3,8 +3,6 @@
 Runs whole nodes in virtual time, on simulated disks and Engines.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

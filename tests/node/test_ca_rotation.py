@@ -3,8 +3,6 @@
 The simulated transport refuses peers of an untrusted root, so a stranded node would never reconnect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

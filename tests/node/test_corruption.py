@@ -1,7 +1,5 @@
 """Corruption of a manager's files is detected. `python -m tests.node.corruption` runs more cases."""
 
-from __future__ import annotations
-
 from tests.node.corruption import Disk, campaign, outcome
 
 

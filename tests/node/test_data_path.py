@@ -1,7 +1,5 @@
 """The data path address, from the flags of init and join to the cluster state, on simulated nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from ipaddress import ip_network
 from typing import Any

@@ -3,8 +3,6 @@
 The budgets are a little above the present counts. Before you raise one, try to wait for an event instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Volumes that only an image declares: decoding them, and asking whole nodes for them in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Init, join and leave, interrupted by a daemon crash or by the client."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from pathlib import Path

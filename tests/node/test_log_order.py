@@ -1,11 +1,8 @@
 """The order of service logs, in virtual time: the merge itself, the broker, and whole nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from typing import TypeVar
 
 import pytest
 
@@ -18,10 +15,8 @@ from tests.manager.fakes import CountingEntropy, pipe
 from tests.manager.unresponsive_nodes import READER, in_virtual_time, placed, stop_jobs
 from tests.node.cluster_harness import ClusterHarness
 
-T = TypeVar("T")
 
-
-async def flat(batches: AsyncIterator[list[T]]) -> AsyncIterator[T]:
+async def flat[T](batches: AsyncIterator[list[T]]) -> AsyncIterator[T]:
     async with aclosing(batches):
         async for batch in batches:
             for item in batch:

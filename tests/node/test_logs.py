@@ -1,7 +1,5 @@
 """Following service logs end to end, on whole nodes in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

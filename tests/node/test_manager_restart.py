@@ -1,7 +1,5 @@
 """A manager's status and recovery between daemon startup and the start of its manager."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.model.errors import Unavailable

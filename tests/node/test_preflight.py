@@ -1,7 +1,5 @@
 """Preflight checks reject an unfit host before the cluster learns of it."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from collections.abc import Callable

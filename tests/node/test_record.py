@@ -1,7 +1,5 @@
 """Concurrent updates of the membership record."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Certificate renewal under clock skew, role changes and disk failures."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import threading

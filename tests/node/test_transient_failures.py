@@ -1,7 +1,5 @@
 """A node recovers from transient failures, such as an unreadable disk or thread exhaustion."""
 
-from __future__ import annotations
-
 import errno
 import os
 from typing import Any

@@ -1,7 +1,5 @@
 """Usage samples on whole nodes in virtual time: rates, failed and slow nodes, and untrusted replies."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Copies of a volume between whole nodes in virtual time: incremental ones, and the fallback."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Streams and volume operations on whole nodes in virtual time, with a failure at each step of a move."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """A simulated cluster with one task on each of three nodes, for tests of usage samples."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarmpy.model.streams.usage import Usage

@@ -1,7 +1,5 @@
 """A simulated cluster with a database that writes to two volumes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

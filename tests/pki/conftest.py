@@ -1,7 +1,5 @@
 """Shared fixtures of the PKI tests."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

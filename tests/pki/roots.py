@@ -1,7 +1,5 @@
 """Root certificates as an operator might supply them."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Sequence
 from functools import cache

@@ -1,7 +1,5 @@
 """Rate limiting of unauthenticated calls, in virtual time."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

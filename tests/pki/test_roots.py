@@ -1,7 +1,5 @@
 """Validation of supplied root certificates, and the endorsement of a next root."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

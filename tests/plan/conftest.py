@@ -1,7 +1,5 @@
 """Shared fixtures for planner tests."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.state import persistent_map

@@ -1,7 +1,5 @@
 """Planner test harness: a cluster state with simulated users, agents and time."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

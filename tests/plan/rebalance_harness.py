@@ -1,7 +1,5 @@
 """A planner harness whose tasks all run on its old nodes, after new ones have joined."""
 
-from __future__ import annotations
-
 from swarmpy.model.streams.image_volumes import ImageVolumes
 from swarmpy.plan.rebalance import planner
 from swarmpy.state.changes import Put

@@ -1,7 +1,5 @@
 """Autoscaling: the policy's syntax, the planner's decisions, and updates of autoscaled services."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Constraints: grammar and matching."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.model.lifecycle import Role

@@ -1,7 +1,5 @@
 """Scheduled jobs: cron times, daylight saving time, the run planner and admission."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """The defaults of the settings that nobody chose, and the choices that outlive an update."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

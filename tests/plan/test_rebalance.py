@@ -1,7 +1,5 @@
 """Rebalancing: what the planner moves and skips, and how the moves are carried out."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

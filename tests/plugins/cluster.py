@@ -4,8 +4,6 @@ A test that kills, partitions or reconfigures a node is marked `destructive`. Wh
 node's grace period, drift reports) could change the result of a later test, and so could a test that failed half-way.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator, Iterator
 

@@ -1,7 +1,5 @@
 """Fixtures for Debian 13's Engine, docker CLI, buildx and Compose. Mark their tests `debian13`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

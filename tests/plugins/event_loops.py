@@ -1,7 +1,5 @@
 """The event loop of async tests: uvloop, as in the daemon, or virtual time for tests that assert on durations."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import time

@@ -3,8 +3,6 @@
 Every simulation ends with a full collection, which would otherwise examine all of them.
 """
 
-from __future__ import annotations
-
 import gc
 
 import pytest

@@ -1,7 +1,5 @@
 """Hypothesis draws the same examples on every run; `--hypothesis-profile explore` draws new ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Fails any test during which something is unpickled."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Iterator
 from typing import Any

@@ -3,8 +3,6 @@
 A test declares what it needs with a marker from `CHECKS`. With `CI` set, any skipped test fails the run.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

@@ -1,7 +1,5 @@
 """`--resume=FILE`: append each test that passes to FILE, and leave out those that it lists already."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

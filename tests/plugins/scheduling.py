@@ -1,7 +1,5 @@
 """Order of the tests, their distribution over pytest-xdist workers, and their timeouts."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator
 

@@ -1,7 +1,5 @@
 """The suite's own rules: skips, order and virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -10,8 +10,6 @@
 Needs root and an x86-64 Debian or Ubuntu host. Installs missing packages with `tools/setup.sh qemu`.
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import shlex

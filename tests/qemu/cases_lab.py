@@ -4,8 +4,6 @@ Run inside the VM by `python -m tests.qemu`. Starting a container takes 30 s the
 same containers and run in order.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

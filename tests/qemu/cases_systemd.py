@@ -3,8 +3,6 @@
 Run inside the VM by `python -m tests.qemu`. The cases build on each other and run in order.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import re
@@ -74,7 +72,7 @@ def containers_unchanged(before: dict[str, str]) -> bool:
     """Return whether the Engine responds and the containers in `before` are running unchanged."""
     try:
         return running("web") == before
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
 
 
@@ -130,7 +128,7 @@ def is_ready_leader() -> bool:
     """Return whether the daemon reports its node as Ready and the leader."""
     try:
         status, body = engine_client.request(DAEMON, "GET", "/nodes")
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
     nodes = json.loads(body) if status == 200 else []
     return [(node["Status"]["State"], node["ManagerStatus"].get("Leader")) for node in nodes] == [

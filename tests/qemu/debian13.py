@@ -4,8 +4,6 @@ The manager starts with the last release. The worker has this version, and runs 
 on the host, so that a step may reboot a machine. The steps build on each other and raise AssertionError.
 """
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import tempfile

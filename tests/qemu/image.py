@@ -4,8 +4,6 @@ The cache is $SWARMPY_QEMU_CACHE or ~/.cache/swarmpy-qemu. For each system it ho
 digest of the build inputs. It is safe to delete; the next run rebuilds it in about four minutes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import platform

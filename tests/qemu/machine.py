@@ -4,8 +4,6 @@ The disk image is never modified: writes go to an unlinked temporary file. The o
 127.0.0.1, and the VM has no outbound connectivity. It leaves no processes or files behind.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

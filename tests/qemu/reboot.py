@@ -3,8 +3,6 @@
 It runs on the host, because nothing in the VM outlives the reboot. Raises AssertionError.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import time

@@ -4,8 +4,6 @@ It is for what User-mode Linux cannot do, such as nftables rules for IP. Unlike 
 no disk: `python -m tests.qemu.stock_kernel` only unpacks the kernel's package into ~/.cache/swarmpy-kernel.
 """
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Error handling of `python -m tests.qemu`. The VM cases themselves are not part of this suite."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

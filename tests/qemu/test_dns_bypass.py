@@ -1,7 +1,5 @@
 """The rules that bypass the Engine's resolver, on Debian's kernel, which loads their modules on demand."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -3,8 +3,6 @@
 User-mode Linux has no nftables for IP, so tests/uml covers IPVS only with iptables.
 """
 
-from __future__ import annotations
-
 import re
 
 import pytest

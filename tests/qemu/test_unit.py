@@ -1,7 +1,5 @@
 """The unit's protection against a lack of memory, under the host's systemd in a VM. See unit_cases.py."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """The contract of ports.Tunnels with the kernel's WireGuard, which a development kernel may lack."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -4,8 +4,6 @@ The cases build on each other. After each, no confirmed row may be missing, and 
 The nodes' logs stay in pytest's temporary directory.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import sys

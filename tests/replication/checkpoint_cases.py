@@ -1,7 +1,5 @@
 """A failed migration of a replicated volume undoes itself, on both copies. Run by `make test-replication`."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

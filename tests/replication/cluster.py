@@ -5,8 +5,6 @@ and its clients still reach a node that is cut off. They also share a PID namesp
 process, however that dies.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os
@@ -21,14 +19,12 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.features.replication.adapter import status
 from tests.replication import shell
 from tests.uml import machine, netfilter
 
-T = TypeVar("T")
 NAMES = ("n1", "n2", "n3")
 MEMORY = "1240M"
 DISK_MEGABYTES = 6000
@@ -39,7 +35,7 @@ class CommandError(AssertionError):
     """A command in a node failed, or the node did not answer."""
 
 
-def wait_for(what: str, condition: Callable[[], T], seconds: float = 150) -> T:
+def wait_for[T](what: str, condition: Callable[[], T], seconds: float = 150) -> T:
     """Return the condition's first true result. A node that does not answer counts as false."""
     deadline = time.monotonic() + seconds
     problem = ""
@@ -53,7 +49,7 @@ def wait_for(what: str, condition: Callable[[], T], seconds: float = 150) -> T:
     raise AssertionError(f"waited {seconds:.0f} s in vain for {what}{problem}")
 
 
-def on_each(nodes: Iterable[Node], action: Callable[[Node], T]) -> list[T]:
+def on_each[T](nodes: Iterable[Node], action: Callable[[Node], T]) -> list[T]:
     with ThreadPoolExecutor() as pool:
         return list(pool.map(action, nodes))
 

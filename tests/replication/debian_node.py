@@ -1,7 +1,5 @@
 """A node as a provider delivers it: Debian 13 with systemd and sshd, but without Docker or swarmpy."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 A call is the name of a method, or one of `join:LOCAL:PEER`, `rejoin:LOCAL:PEER`, `promote-alone` and `wait:FIELD`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

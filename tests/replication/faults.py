@@ -3,8 +3,6 @@
 Each lasts as long as its block. Each of `ALL` gets the cluster, its target, and the node of the other copy.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

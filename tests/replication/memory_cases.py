@@ -5,8 +5,6 @@ User-mode Linux kills a process whose scattered pages exceed the host's `vm.max_
 So no process here maps that much.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The servers that a cluster finds on the internet, played by the host in the cluster's network namespace."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import urllib.request

@@ -3,8 +3,6 @@
 User-mode Linux pads netlink replies to align their 64-bit values, so a table's bytes depend on what precedes it.
 """
 
-from __future__ import annotations
-
 from swarmpy.adapters.nftables import fingerprint, libnftables
 
 if __name__ == "__main__":

@@ -3,8 +3,6 @@
 Run by `make test-replication`; the cases build on each other. Only what `SWAPS` lists differs from the page.
 """
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import re

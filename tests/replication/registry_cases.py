@@ -1,7 +1,5 @@
 """A replicated database fails over while its registry is switched off. Run by `make test-replication`."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -4,8 +4,6 @@ Run by `make test-replication`. The site keeps its database connections, and nev
 Its visitor knows only a floating address.
 """
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import socket
@@ -68,7 +66,7 @@ def request(
         connection.request("GET" if body is None else "POST", path, body)
         reply = connection.getresponse()
         return reply.status, reply.read()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return 0, b""
     finally:
         connection.close()

@@ -3,8 +3,6 @@
 The cases build on each other. The worker n2 has Btrfs and begins with 0.4.0, and n3 has XFS.
 """
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Run by `make test-replication`. The cases build on each other, and each version serves as the other's secondary.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy import __version__

@@ -1,7 +1,5 @@
 """Clients that insert numbered rows through each node's published port, and remember which were confirmed."""
 
-from __future__ import annotations
-
 import itertools
 import select
 import subprocess

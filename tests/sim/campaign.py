@@ -8,8 +8,6 @@ Ctrl-C stops after the seeds in progress, which are still counted. The exit stat
 the output includes the command to replay it.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

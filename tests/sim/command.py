@@ -1,7 +1,5 @@
 """Runs `swarmpy sim` in a child process, as users do, and checks its exit status."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests of the campaign runner, which runs each seed once and totals the results."""
 
-from __future__ import annotations
-
 import signal
 import threading
 

@@ -1,7 +1,5 @@
 """Every planted bug is caught within its number of seeds; without bugs the same seeds are clean."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

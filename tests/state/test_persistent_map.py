@@ -1,7 +1,5 @@
 """`PersistentMap` checked against plain dicts, and `changed_ids` against a full comparison."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

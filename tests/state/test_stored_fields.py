@@ -6,8 +6,6 @@ newer one writes, unless a new feature is used.
 `kept.txt` has a section per version. Add a line for each new field to the last section.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What only the real `Replicas` adapter has: files, loop devices and the disk's flushes. See test_drbd.py."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -4,8 +4,6 @@ Two nodes and a non-member host share an underlay with one encrypted and one une
 records observations, and test_encryption.py asserts on them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """IPVS-specific tests beyond the load balancer contract. Run inside User-mode Linux by test_ipvs.py."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

@@ -1,7 +1,5 @@
 """Listing IPVS services while other namespaces change theirs. Run inside User-mode Linux by test_ipvs.py."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

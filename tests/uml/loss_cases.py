@@ -1,7 +1,5 @@
 """Services over VXLAN on an underlay that loses and delays packets. Run inside User-mode Linux by test_ipvs.py."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import tempfile

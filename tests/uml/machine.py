@@ -9,8 +9,6 @@ With SWARMPY_KERNEL=here no machine is started and the command runs on the curre
 tests.qemu`.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

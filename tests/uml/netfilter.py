@@ -5,8 +5,6 @@ connection tracking with zones.
 That takes about a minute.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

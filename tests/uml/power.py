@@ -9,8 +9,6 @@ the device. After the next boot, the log must contain every acknowledged number 
 was never proposed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

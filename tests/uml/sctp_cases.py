@@ -4,8 +4,6 @@ CI's host kernels have no SCTP sockets, so tests/contracts checks only the first
 `balancer` are run inside User-mode Linux by test_ipvs.py; `python -m tests.qemu` runs all of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import Counter

@@ -1,7 +1,5 @@
 """The contract of `Replicas` on the kernel's DRBD, in User-mode Linux."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -5,8 +5,6 @@ firewall uses nftables, which that kernel lacks, so rules that depend on IPsec m
 iptables equivalents.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any

@@ -3,8 +3,6 @@
 One boot runs the short cases, and a second the long ones.
 """
 
-from __future__ import annotations
-
 import ast
 import sys
 from collections.abc import Collection

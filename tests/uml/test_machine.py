@@ -1,7 +1,5 @@
 """The User-mode Linux runner: its results and its cleanup."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """A power cut loses no acknowledged entry. Without fdatasync it does, which shows that the test can fail."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.uml.power import cuts

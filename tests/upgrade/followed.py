@@ -1,7 +1,5 @@
 """The followed stack `blog` and its preview, as 0.4.0 can set them up."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

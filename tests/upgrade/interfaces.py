@@ -3,8 +3,6 @@
 As a script, it prints those of the release on the path. So it imports only what 0.3.0 has.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

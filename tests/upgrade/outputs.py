@@ -1,7 +1,5 @@
 """The structure of what a running cluster shows, to compare it before and after an upgrade."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

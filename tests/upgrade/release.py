@@ -3,8 +3,6 @@
 `python -m tests.upgrade.release VERSION` (as root) writes that version's files again. Their keys belong to a lab that is gone.
 """
 
-from __future__ import annotations
-
 import io
 import subprocess
 import sys

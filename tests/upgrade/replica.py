@@ -4,8 +4,6 @@ run in User-mode Linux.
 `python -m tests.upgrade.replica VERSION` (as root, after `tools/setup.sh replication`) writes the archive again.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

@@ -4,8 +4,6 @@ libvirtd, its VMs and pytest run in their own network, mount and PID namespaces,
 connectivity and do not outlive the command. Arguments are passed to pytest.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

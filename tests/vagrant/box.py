@@ -3,8 +3,6 @@
 The cache is keyed by the recipe and the locked Python packages. It is safe to delete.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import subprocess

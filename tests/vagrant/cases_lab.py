@@ -1,7 +1,5 @@
 """The Vagrant lab from `vagrant up` to `vagrant destroy`. Run by `make test-vagrant`; the cases build on each other."""
 
-from __future__ import annotations
-
 import http.server
 import json
 import re

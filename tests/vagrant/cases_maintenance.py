@@ -4,8 +4,6 @@ their database gets a replicated volume, and its machine loses power.
 Run by `make test-vagrant`; the cases build on each other.
 """
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import threading

@@ -4,8 +4,6 @@ Run by `make test-vagrant`; the cases build on each other. The host plays the DN
 Settings are the defaults, except for timeouts that emulated machines cannot meet.
 """
 
-from __future__ import annotations
-
 import shutil
 import ssl
 import urllib.request

@@ -1,7 +1,5 @@
 """The project's Vagrantfile, driven as a user would, in a copy of the working tree."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """An HTTPS client of deploy/stacks/from-compose, where each answered request is a row in the database."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import socket

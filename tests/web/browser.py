@@ -1,7 +1,5 @@
 """The `swarmpy dashboard` process, and headless Chromium to look at it."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The dashboard's server in front of the real API server, which has an in-memory cluster."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext

@@ -1,7 +1,5 @@
 """Adds routed services to the in-memory cluster behind the dashboard."""
 
-from __future__ import annotations
-
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.plan.admission.network import initial_ingress
 from swarmpy.state.changes import Put

@@ -1,7 +1,5 @@
 """The pages say what the API concludes, as the CLI does."""
 
-from __future__ import annotations
-
 import re
 import zlib
 

@@ -1,7 +1,5 @@
 """Splitting a service's log stream into lines."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.api.resources.logs import format_lines, mux_frame

@@ -1,7 +1,5 @@
 """The dashboard's guards, operations and shared feed, without a browser."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """The page of snapshots, in Chromium."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 from playwright.async_api import Page, expect

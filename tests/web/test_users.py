@@ -1,7 +1,5 @@
 """The dashboard in Chromium, connected with a user's token."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.async_api import expect
 

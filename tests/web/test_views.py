@@ -1,7 +1,5 @@
 """The pages in Chromium, against an in-memory cluster."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

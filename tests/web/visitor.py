@@ -1,7 +1,5 @@
 """A client that sends the dashboard's requests without a browser."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """A bounded DNS response cache and a per-client rate limiter."""
 
-from __future__ import annotations
-
 from swarmpy.adapters.dns.resolver import LocalReply
 
 MAX_CACHE_BYTES = 8 << 20

@@ -3,8 +3,6 @@
 Requests and replies travel over a SOCK_SEQPACKET Unix socket, with file descriptors attached.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Sequence

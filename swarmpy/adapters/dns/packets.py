@@ -7,8 +7,6 @@ pointer to it.
 dnspython costs 3 MiB, so a process imports it with `load`, once it has a network to serve.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Sequence
@@ -80,7 +78,7 @@ def decode(packet: bytes) -> Query | bytes | None:
         return _header_only_reply(packet, flags, FORMERR)
     try:
         return _parse_query(packet, flags)
-    except (dns.exception.DNSException, ValueError, IndexError, struct.error):
+    except dns.exception.DNSException, ValueError, IndexError, struct.error:
         # dnspython leaks the last three for some malformed options.
         return _header_only_reply(packet, flags, FORMERR)
 

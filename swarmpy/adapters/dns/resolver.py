@@ -1,7 +1,5 @@
 """DNS query handling: reply locally or forward upstream. Pure, except for shuffling records."""
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Sequence

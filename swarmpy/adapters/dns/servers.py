@@ -1,7 +1,5 @@
 """The `DnsServers` implementation: a zone per network, and shared, bounded upstream forwarding."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence

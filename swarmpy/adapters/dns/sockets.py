@@ -4,8 +4,6 @@ A socket stays in the namespace where it was created, whichever process uses it,
 alive until it is closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -4,8 +4,6 @@ The evidence is a query that stays first in a socket's queue, so an idle node ne
 server then reads the sockets in short turns, and the daemon can resume at any time: only one gets each query.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

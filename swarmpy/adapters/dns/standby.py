@@ -6,8 +6,6 @@ persisted. A restarted daemon takes the networks back one at a time. No query hi
 answered twice. For a daemon that only stalls, see stall.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@ Queries leave from the process's own namespace. Each uses a random ID and its ow
 kernel picks the source port and accepts packets only from that server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import deque
@@ -140,7 +138,7 @@ class Forwarder:
             try:
                 async with asyncio.timeout(self._deadline / 2):
                     return await self._query_tcp(server, packet, raw_question) or reply
-            except (OSError, TimeoutError, asyncio.IncompleteReadError):
+            except OSError, TimeoutError, asyncio.IncompleteReadError:
                 return reply
         return reply
 

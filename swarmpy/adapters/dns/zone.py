@@ -5,8 +5,6 @@ rendered, which costs many times more, and is charged accordingly. A client that
 random names is ignored above its rate limit while the others are still served.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -169,7 +167,7 @@ class Zone:
         for _ in range(MAX_BATCH_MISSES):
             try:
                 connection, peer = pair.tcp.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError as error:  # out of descriptors: clients wait in the listen backlog
                 log.warning(
@@ -207,7 +205,7 @@ class Zone:
         try:
             while await self._serve_tcp_query(reader, writer, client):
                 pass
-        except (OSError, TimeoutError, asyncio.IncompleteReadError):
+        except OSError, TimeoutError, asyncio.IncompleteReadError:
             pass  # the client disconnected or was idle too long
         except asyncio.CancelledError:
             pass  # evicted, or the zone is closing; only the zone awaits this task

@@ -2,15 +2,13 @@
 limits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import aiohttp
 import msgspec
@@ -18,8 +16,6 @@ import msgspec
 from swarmpy.adapters.docker.decoding import decode_error
 from swarmpy.model import decoding
 from swarmpy.ports import EngineError, EngineUnavailableError
-
-T = TypeVar("T")
 
 READ_TIMEOUT = 120.0
 """Seconds without data before the Engine counts as unavailable. A start on a loaded host is slow."""
@@ -113,13 +109,13 @@ class DockerClient:
             self._read_json(method, path, query, body, read_timeout), semaphore.release
         )
 
-    async def run_shielded(
+    async def run_shielded[T](
         self, work: Coroutine[Any, Any, T], on_done: Callable[[], None] = lambda: None
     ) -> T:
         """Run `work` shielded from cancellation and return its result. Call `on_done` when it ends."""
         return await asyncio.shield(self._start(work, on_done))
 
-    async def run_shared(self, key: str, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def run_shared[T](self, key: str, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run `work` shielded from cancellation, or wait for the unfinished run with the same `key`.
 
         The Engine starts two programs for each GET /version. Callers that time out and ask again would keep
@@ -130,7 +126,7 @@ class DockerClient:
         result: T = await asyncio.shield(self._shared[key])
         return result
 
-    def _start(self, work: Coroutine[Any, Any, T], on_done: Callable[[], None]) -> asyncio.Task[T]:
+    def _start[T](self, work: Coroutine[Any, Any, T], on_done: Callable[[], None]) -> asyncio.Task[T]:
         task = asyncio.create_task(work)
         self._tasks.add(task)
 
@@ -217,7 +213,7 @@ class DockerClient:
             engine = decoding.from_json(raw, dict[str, Any])
             newest = min(str(engine["ApiVersion"]), MAX_API_VERSION, key=_parse_version)
             self._version = max(newest, str(engine.get("MinAPIVersion") or newest), key=_parse_version)
-        except (msgspec.MsgspecError, KeyError, ValueError):  # something other than an Engine responded
+        except msgspec.MsgspecError, KeyError, ValueError:  # something other than an Engine responded
             raise self.gone_error(
                 f"unexpected response to GET /version: {raw[:60]!r}; is it a Docker Engine?"
             ) from None

@@ -1,7 +1,5 @@
 """Pure decoding of Docker Engine responses into the port's types: containers, log frames and errors."""
 
-from __future__ import annotations
-
 import json
 import math
 import posixpath
@@ -210,7 +208,7 @@ def decode_error(status: int, body: bytes) -> EngineError:
     """Convert a response with status 400 or above to an `EngineError` with the Engine's message."""
     try:
         message = str(json.loads(body)["message"])
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         message = body.decode(errors="replace").strip() or f"the container engine returned status {status}"
     if status >= 500 and _VOLUME_PLUGIN_PREFIX not in message and _RUNTIME_UNAVAILABLE.search(message):
         return EngineUnavailableError(message)

@@ -1,14 +1,12 @@
 """`DockerEngine`: the `Engine` port over a Docker Engine's socket, for API 1.41 (Engine 20.10) and later."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
 import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from swarmpy.adapters.docker import healthchecks
@@ -40,7 +38,6 @@ from swarmpy.ports import (
     RateLimitError,
 )
 
-T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 _NO_SPACE = "no space left on device"
@@ -75,7 +72,7 @@ class DockerEngine:
         """Close all connections. The next call reconnects."""
         await self.client.close()
 
-    async def _checked(self, request: Awaitable[T]) -> T:
+    async def _checked[T](self, request: Awaitable[T]) -> T:
         try:
             return await request
         except (LookupError, TypeError, ValueError, AttributeError) as error:

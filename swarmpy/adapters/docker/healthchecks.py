@@ -5,8 +5,6 @@ container then stays healthy indefinitely. Pausing and unpausing the container, 
 restarts the checks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """A cache of container inspect results, invalidated by Engine events and listings."""
 
-from __future__ import annotations
-
 import json
 import logging
 import re

@@ -1,7 +1,5 @@
 """The Engine's local counterparts of cluster networks: creation, removal and connected containers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from contextlib import suppress

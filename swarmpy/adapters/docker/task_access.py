@@ -3,8 +3,6 @@
 Relayed requests carry no API version, because the client negotiated its version with another node's Engine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Decoding of the Engine's container statistics, for cgroup v1 and v2."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

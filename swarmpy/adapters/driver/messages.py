@@ -1,7 +1,5 @@
 """Request and response bodies of the libnetwork remote driver protocol. Unused fields are ignored."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -8,8 +8,6 @@ container, then fails its start with an error. Errors are {"Err": TEXT} with sta
 404, which libnetwork treats as "not implemented".
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -21,7 +19,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -43,7 +41,6 @@ MAX_BODY_SIZE = 1 << 20
 MAX_CACHED_ENDPOINTS = 4096
 """Endpoints whose options are cached; the oldest are evicted. The Engine joins right after creating."""
 
-T = TypeVar("T")
 Body = dict[str, Any]
 
 
@@ -226,7 +223,7 @@ class NetworkDriver:
 
     # ------------------------------------------------------------------ deadlines and locking
 
-    async def _call_handler(
+    async def _call_handler[T](
         self, endpoint_id: str, func: Callable[[], Awaitable[T]], operation: str, *, undo: bool = False
     ) -> T:
         """Run a handler call with a deadline. Calls for the same endpoint are serialized.
@@ -249,7 +246,7 @@ class NetworkDriver:
             "see the swarmpy log"
         )
 
-    async def _run_locked(self, endpoint_id: str, func: Callable[[], Awaitable[T]]) -> T:
+    async def _run_locked[T](self, endpoint_id: str, func: Callable[[], Awaitable[T]]) -> T:
         entry = self._locks.setdefault(endpoint_id, _EndpointLock())
         entry.users += 1
         try:
@@ -321,7 +318,7 @@ def _is_served(path: Path) -> bool:
         probe.settimeout(1.0)
         try:
             probe.connect(str(path))
-        except (ConnectionRefusedError, FileNotFoundError):
+        except ConnectionRefusedError, FileNotFoundError:
             return False
         except OSError:
             return True  # overloaded or slow, but in use

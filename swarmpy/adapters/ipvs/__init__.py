@@ -3,8 +3,6 @@
 The routing mesh always uses nftables.
 """
 
-from __future__ import annotations
-
 from swarmpy.adapters.ipvs.balancer import IpvsBalancer
 from swarmpy.adapters.ipvs.cleanup import drain_ipvs
 

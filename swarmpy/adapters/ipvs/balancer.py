@@ -5,15 +5,12 @@ any link. Draining servers are excluded from the digest, and are removed once th
 for how a VIP maps to IPVS services.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
 from collections.abc import Callable, Container, Mapping, Set
 from dataclasses import replace
 from functools import cache
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 from swarmpy.adapters.ipvs import diff, kernel
@@ -25,7 +22,6 @@ from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables.monitor import ObservationCache
 from swarmpy.ports import NetworkError, SandboxTable, VirtualService
 
-T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 _MAX_CACHED = 4096
@@ -77,7 +73,7 @@ class IpvsBalancer:
         if await asyncio.to_thread(os.path.exists, sandbox):
             await self._run_locked(sandbox, self._clear, sandbox)
 
-    async def _run_locked(self, sandbox: str, func: Callable[..., T], *args: object) -> T:
+    async def _run_locked[T](self, sandbox: str, func: Callable[..., T], *args: object) -> T:
         async with self._locks.setdefault(sandbox, asyncio.Lock()):
             return await asyncio.to_thread(run_in_netns, sandbox, func, *args)
 
@@ -199,7 +195,7 @@ def _unchanged_vips(before: SandboxTable, table: SandboxTable) -> set[str]:
     return {diff.normalize_address(one.vip) for one in set(before.services) & set(table.services)}
 
 
-def _without(by_vip: Mapping[str, T], vips: Container[str]) -> dict[str, T]:
+def _without[T](by_vip: Mapping[str, T], vips: Container[str]) -> dict[str, T]:
     return {vip: value for vip, value in by_vip.items() if vip not in vips}
 
 

@@ -5,8 +5,6 @@ servers drain like those of a removed service. The nftables marking rules need n
 balancer replaces their table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from swarmpy.adapters.ipvs import diff, kernel

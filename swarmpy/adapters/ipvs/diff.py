@@ -8,8 +8,6 @@ In the lists of backends by VIP, each appears once per unit of its weight. Only 
 than 1, and only they use the scheduler wrr, so other services need no more than the module ip_vs_rr.
 """
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 import math

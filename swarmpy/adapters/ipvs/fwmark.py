@@ -3,8 +3,6 @@
 Implemented by fwmark_nftables.py and fwmark_iptables.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol

@@ -3,8 +3,6 @@
 The routing mesh and its return path require nftables, so a container on the ingress network gets an error.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -3,8 +3,6 @@
 Each chain name encodes a VIP and its number, so the state can be recovered from the kernel's chain list.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

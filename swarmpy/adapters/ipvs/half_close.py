@@ -11,8 +11,6 @@ IPVS's hook and toggle it back afterwards, so conntrack and the server see the p
 A reserved header bit tags a toggled packet. Both bits are restored, so the checksum stays valid.
 """
 
-from __future__ import annotations
-
 from swarmpy.adapters.ipvs.diff import MARK, MASK
 
 CHAIN = "fin_defer"

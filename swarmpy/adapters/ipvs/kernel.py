@@ -7,8 +7,6 @@ continues after 4 kB, but not when it seeks back to its position.
 The routes and rules use raw netlink too, because they are on a container's start path.
 """
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import shutil
@@ -297,7 +295,7 @@ def configure() -> None:
         if setting not in _OPTIONAL_SYSCTLS or ip_config.read_sysctl(f"ipv4/vs/{setting}"):
             ip_config.write_sysctl(f"ipv4/vs/{setting}", value)
     if read_timeouts() != TIMEOUTS:
-        body = b"".join(map(u32, _TIMEOUT_ATTRS, TIMEOUTS))
+        body = b"".join(map(u32, _TIMEOUT_ATTRS, TIMEOUTS, strict=False))
         with Netlink(netlink.GENERIC) as nl:
             message = Message(_genl_family(), 0, _header(_SET_CONFIG) + body)
             nl.execute([message], "set the IPVS timeouts")

@@ -1,7 +1,5 @@
 """ports.BindSources on the host's file system."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os
@@ -47,7 +45,7 @@ def _create(path: Path) -> None:
 def _inspect(path: Path, details: bool) -> Source:
     try:
         found = path.stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return Source()
     is_file = stat.S_ISREG(found.st_mode)
     if not is_file and not stat.S_ISDIR(found.st_mode):

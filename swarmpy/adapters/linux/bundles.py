@@ -1,7 +1,5 @@
 """Writes a task's bundles (model/bundles.py) to its directory. All functions block."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Mapping

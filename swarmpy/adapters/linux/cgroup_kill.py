@@ -1,7 +1,5 @@
 """Kills all processes of a cgroup and of its descendants, on cgroup v1 and v2."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import suppress

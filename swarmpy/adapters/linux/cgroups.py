@@ -1,7 +1,5 @@
 """Finds a container's cgroup and reads its files, on cgroup v1 and v2."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

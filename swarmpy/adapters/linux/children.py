@@ -4,8 +4,6 @@ A child would inherit the daemon's own (priority.py), and a backup would then ou
 reads. The settings apply before the program starts. One that the system refuses is left out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil
@@ -82,7 +80,7 @@ def _scope(weight: int) -> list[str]:
             trial = subprocess.run(
                 [*prefix, "true"], capture_output=True, check=False, timeout=_SCOPE_TIMEOUT
             )
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             break
         if trial.returncode == 0:
             return prefix

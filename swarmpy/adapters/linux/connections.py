@@ -1,7 +1,5 @@
 """ports.Connections with sock_diag: aborts TCP connections, so that their programs get an error at once."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

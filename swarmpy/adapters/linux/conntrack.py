@@ -7,8 +7,6 @@ before there was one. The same applies to a TCP connection that has had no reply
 Uses raw netlink because a dump can hold a hundred thousand flows.
 """
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import struct

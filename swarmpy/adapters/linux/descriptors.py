@@ -1,7 +1,5 @@
 """File descriptor helpers for a process that holds thousands: the leader has one per node."""
 
-from __future__ import annotations
-
 import resource
 import select
 

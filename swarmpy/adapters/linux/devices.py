@@ -1,7 +1,5 @@
 """ports.HostDevices on Linux: finds the device files that `--allow-device` patterns match."""
 
-from __future__ import annotations
-
 import asyncio
 import glob
 import logging

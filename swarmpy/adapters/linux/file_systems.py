@@ -1,7 +1,5 @@
 """File systems as the mount table lists them. Unlike `statfs`, it tells ext2, ext3 and ext4 apart."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

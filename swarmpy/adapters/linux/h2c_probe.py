@@ -1,7 +1,5 @@
 """The readiness probe's exchange over HTTP/2 without TLS, including gRPC's health check."""
 
-from __future__ import annotations
-
 from h2 import events
 from h2.connection import H2Connection
 from h2.errors import ErrorCodes
@@ -50,7 +48,7 @@ class Http2Exchange:
             return NOT_H2C
         try:
             received = self._connection.receive_data(data)
-        except (H2Error, ValueError):  # the latter for a header that is not UTF-8 or not a number
+        except H2Error, ValueError:  # the latter for a header that is not UTF-8 or not a number
             return NOT_H2C
         return next(filter(None, map(self._on_event, received)), None)
 

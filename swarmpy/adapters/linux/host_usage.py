@@ -4,8 +4,6 @@ Sockets come from sock_diag, which filters by state in the kernel, so connection
 socket's process means walking /proc, which is done once per socket. All of this blocks: use a worker thread.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

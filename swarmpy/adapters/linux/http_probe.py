@@ -4,8 +4,6 @@ The connection needs no route or firewall rule of the cluster, and the image nee
 is read, within a limit on size.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """Tells whether the files in some directories have changed, without looking at each (inotify(7))."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Lookup of the host's IP addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -5,8 +5,6 @@ handle whole tables, and all but `has_egress_rule` are on a container's start pa
 several times in each mesh update.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 import struct

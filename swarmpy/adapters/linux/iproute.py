@@ -4,8 +4,6 @@ Use it unless the work is bulk, a batch that a crash must not split, or on a con
 netlink.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Generator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
@@ -17,7 +15,7 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def iproute(operation: str, *, ignore: Collection[int] = ()) -> Generator[IPRoute, None, None]:
+def iproute(operation: str, *, ignore: Collection[int] = ()) -> Generator[IPRoute]:
     """Open an IPRoute in the calling thread's network namespace, and close it afterwards.
 
     Call this on a worker thread: IPRoute runs its own event loop, which cannot start inside a running one. A

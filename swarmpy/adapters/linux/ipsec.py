@@ -16,8 +16,6 @@ Our SAs are identified by their request ID, and our policies by their priority.
 Uses raw netlink because the work is bulk: six security associations and two policies per peer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import hashlib

@@ -1,7 +1,5 @@
 """The host's memory, from /proc/meminfo."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import NamedTuple

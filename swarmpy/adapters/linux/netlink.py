@@ -10,8 +10,6 @@ This module frames messages and attributes; callers define the payloads. It serv
 - What every node does while idle, because importing pyroute2 costs 7 MiB.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

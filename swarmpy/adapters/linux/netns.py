@@ -9,8 +9,6 @@ The main thread runs the event loop and never enters one.
   `NetnsWorker` is the thread on which its methods run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import errno
@@ -20,11 +18,9 @@ from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from swarmpy.ports import NetworkError
-
-T = TypeVar("T")
 
 PRIVILEGES_HINT = (
     "the daemon needs CAP_NET_ADMIN and CAP_SYS_ADMIN: check that its unit, its container or a security "
@@ -59,7 +55,7 @@ def _mount(source: str, target: str, kind: str, flags: int) -> None:
 # ---------------------------------------------------------------- running a function in a namespace
 
 
-def run_in_netns(path: str, func: Callable[..., T], *args: Any) -> T:
+def run_in_netns[T](path: str, func: Callable[..., T], *args: Any) -> T:
     """Call `func` in the namespace at `path`. Raises NetworkError if the namespace cannot be entered.
 
     A worker thread enters the namespace and returns afterwards. The main thread delegates to a temporary
@@ -79,17 +75,17 @@ def run_in_netns(path: str, func: Callable[..., T], *args: Any) -> T:
         os.close(host_ns)
 
 
-def run_in_netns_fd(host_ns: int, job: Callable[[], T]) -> T:
+def run_in_netns_fd[T](host_ns: int, job: Callable[[], T]) -> T:
     """Run `job` on a short-lived thread in the namespace with the file descriptor `host_ns`."""
     return _run_in_thread(lambda: _libc_call("setns", host_ns, _CLONE_NEWNET), job, ())
 
 
-def run_in_new_netns(func: Callable[..., T], *args: Any) -> T:
+def run_in_new_netns[T](func: Callable[..., T], *args: Any) -> T:
     """Call `func` in a new, empty namespace that is destroyed afterwards."""
     return _run_in_thread(_unshare, func, args)
 
 
-def _run_in_thread(enter: Callable[[], None], func: Callable[..., T], args: tuple[Any, ...]) -> T:
+def _run_in_thread[T](enter: Callable[[], None], func: Callable[..., T], args: tuple[Any, ...]) -> T:
     results: list[T] = []
     failures: list[BaseException] = []
 
@@ -187,7 +183,7 @@ class NetnsManager:
         return False
 
     @contextmanager
-    def opened(self, name: str) -> Generator[int, None, None]:
+    def opened(self, name: str) -> Generator[int]:
         """Open the namespace and yield its file descriptor."""
         descriptor = os.open(self.path(name), os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -196,7 +192,7 @@ class NetnsManager:
             os.close(descriptor)
 
     @contextmanager
-    def entered(self, descriptor: int) -> Generator[None, None, None]:
+    def entered(self, descriptor: int) -> Generator[None]:
         """Move the calling thread into the namespace, and back to the host namespace afterwards."""
         _libc_call("setns", descriptor, _CLONE_NEWNET)
         try:
@@ -205,7 +201,7 @@ class NetnsManager:
             self.return_to_host()
 
     @contextmanager
-    def temporary(self) -> Generator[None, None, None]:
+    def temporary(self) -> Generator[None]:
         """Move the calling thread into a new, anonymous namespace that is destroyed on exit."""
         _libc_call("unshare", _CLONE_NEWNET)
         try:
@@ -268,11 +264,11 @@ class NetnsWorker:
         self._namespaces = namespaces
         self._pool = _pool()
 
-    async def run(self, job: Callable[[], T]) -> T:
+    async def run[T](self, job: Callable[[], T]) -> T:
         """Run `job` and return its result. Cancelling the caller does not interrupt a running job."""
         return await asyncio.get_running_loop().run_in_executor(self._pool, self._run_from_host, job)
 
-    def _run_from_host(self, job: Callable[[], T]) -> T:
+    def _run_from_host[T](self, job: Callable[[], T]) -> T:
         try:
             self._namespaces.return_to_host()
             return job()

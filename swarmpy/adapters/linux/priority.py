@@ -3,8 +3,6 @@
 The unit's CPU share is set in deploy/swarmpy.service. Other processes give these up: see children.py.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 from contextlib import suppress

@@ -4,8 +4,6 @@ The Engine reports the namespace's path early. A hook mounts the namespace there
 created and before its process starts. Polling /proc/self/mountinfo wakes the watcher on every mount change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -1,7 +1,5 @@
 """The encoding of sock_diag(7) requests for IP sockets, and of the addresses in their replies."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from ipaddress import IPv6Address

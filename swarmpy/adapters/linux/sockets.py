@@ -6,8 +6,6 @@ the connections, which may be numerous. Any read may still walk the host-wide so
 on a host with 24 GiB, so unnecessary reads are avoided.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os
@@ -61,7 +59,7 @@ class ProcSockets:
         try:
             bound = await asyncio.to_thread(_bound_addresses, pid, probe.port)
             can_redirect = await asyncio.to_thread(self._can_redirect)
-        except (OSError, NetworkError):  # the next probe tries again
+        except OSError, NetworkError:  # the next probe tries again
             return answer
         if not bound or any(one.is_unspecified or str(one) == probe.address for one in bound):
             return answer  # it may have opened the port just now

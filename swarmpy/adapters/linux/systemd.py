@@ -1,7 +1,5 @@
 """The readiness notification of a systemd service with Type=notify (sd_notify)."""
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

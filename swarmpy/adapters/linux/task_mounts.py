@@ -5,8 +5,6 @@ inode. So the socket is a shared mount of its own, and the container binds it as
 a new socket on top, and the kernel propagates that mount into the running container.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import logging

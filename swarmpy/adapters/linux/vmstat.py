@@ -1,7 +1,5 @@
 """The kernel's counters that show a past shortage of memory."""
 
-from __future__ import annotations
-
 import re
 import resource
 from pathlib import Path

@@ -3,8 +3,6 @@
 This package renders rulesets, loads them into the kernel and detects drift.
 """
 
-from __future__ import annotations
-
 from swarmpy.adapters.nftables.balancer import NftBalancer
 from swarmpy.adapters.nftables.firewall import NftFirewall
 from swarmpy.adapters.nftables.mesh import NftMesh

@@ -3,8 +3,6 @@
 See balancer_rules.py for the rules and fingerprint.py for drift detection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import logging

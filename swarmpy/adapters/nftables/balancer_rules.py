@@ -5,8 +5,6 @@ connection sees either the old rules or the new ones. The name encodes the VIP, 
 enough to find what to remove.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import re

@@ -4,8 +4,6 @@ An accept in our table cannot undo a drop in another. This recognizes the usual 
 drops or rejects by default and has no exception for the mesh's link. It does not evaluate rules.
 """
 
-from __future__ import annotations
-
 import re
 
 from swarmpy.adapters.nftables import libnftables, veth

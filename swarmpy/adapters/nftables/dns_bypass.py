@@ -6,8 +6,6 @@ process. By then it is too late for NAT: a copy of the packet is sent to our ser
 rewritten without conntrack. That also avoids `route_localnet`, which would expose the container's loopback.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

@@ -1,7 +1,5 @@
 """Detects that the Engine's own firewall rules are gone. It creates them only when it starts."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -42,7 +40,7 @@ class EngineRules:
             return False
         try:
             return await asyncio.to_thread(self._inspect)
-        except (OSError, NetworkError):
+        except OSError, NetworkError:
             return None
 
     def _inspect(self) -> bool:

@@ -14,8 +14,6 @@ finalized.
 Uses raw netlink because the replies are hashed as bytes, on a container's start path.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import struct

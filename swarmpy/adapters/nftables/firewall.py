@@ -22,8 +22,6 @@ The port for encrypted networks accepts only packets that IPsec decrypted, and s
 encrypt. No cleartext leaves even if the IPsec policies are flushed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Deletion of stale conntrack entries for the host-mode ports that the Engine publishes."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 from collections.abc import Collection

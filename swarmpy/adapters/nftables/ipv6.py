@@ -12,8 +12,6 @@ The route dumps use raw netlink: they read all of the host's routes on each mesh
 pyroute2.
 """
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import socket

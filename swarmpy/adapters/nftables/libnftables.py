@@ -3,8 +3,6 @@
 A transaction takes 0.2 ms. Starting the nft program takes a hundred times as long.
 """
 
-from __future__ import annotations
-
 import ctypes
 import threading
 from functools import cache

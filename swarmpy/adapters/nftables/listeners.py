@@ -8,8 +8,6 @@ translated to the other, if a socket listens there. The kernel looks for it when
 Nothing is translated between two other networks: a server may listen on one of them to keep the other out.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from functools import cache

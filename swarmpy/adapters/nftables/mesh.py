@@ -4,8 +4,6 @@ The ingress namespace is configured before the host, so that the host never forw
 namespace cannot handle. See mesh_rules.py for the rules and fingerprint.py for drift detection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -5,8 +5,6 @@ a backend and preserves the client's address. Connections from the host itself a
 ingress address, because the host end of the pair has the same address on all nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 

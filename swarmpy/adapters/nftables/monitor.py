@@ -11,8 +11,6 @@ Notifications and namespace IDs use raw netlink: only the head of each notificat
 looked up for every container. So does the self-test, which every node runs.
 """
 
-from __future__ import annotations
-
 import atexit
 import errno
 import logging
@@ -80,7 +78,7 @@ class ChangeMonitor:
                 return None
         try:
             inode, nsids = _identify(path)
-        except (OSError, NetworkError):
+        except OSError, NetworkError:
             return None
         with self._lock:
             events, overruns = self._count_events(nsids)

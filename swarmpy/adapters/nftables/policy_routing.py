@@ -12,8 +12,6 @@ route.
 Uses raw netlink because each container gets a rule and a route per ingress node, on its start path.
 """
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import socket

@@ -6,8 +6,6 @@ Changes use pyroute2, except for creating the veth pair and setting its alias, w
 uses raw netlink: it runs many times in each mesh update, which a started task waits for to receive traffic.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import ipaddress

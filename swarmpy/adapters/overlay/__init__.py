@@ -7,8 +7,6 @@ All netlink here is raw. Forwarding entries are programmed in bulk, and networks
 a container's start path. The few other queries reuse the same messages.
 """
 
-from __future__ import annotations
-
 from swarmpy.adapters.overlay.overlay import KernelOverlay
 
 __all__ = ["KernelOverlay"]

@@ -1,7 +1,5 @@
 """Conversions between the text and binary forms of IP and MAC addresses."""
 
-from __future__ import annotations
-
 import socket
 
 

@@ -1,7 +1,5 @@
 """User-facing overlay errors: the operation, the network, the cause and a suggested fix."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
@@ -20,9 +18,7 @@ DEFAULT_HINTS = {
 
 
 @contextmanager
-def wrap_errors(
-    operation: str, network_id: str, hints: Mapping[int, str] | None = None
-) -> Generator[None, None, None]:
+def wrap_errors(operation: str, network_id: str, hints: Mapping[int, str] | None = None) -> Generator[None]:
     """Convert an OSError to a NetworkError. `hints` maps errno values to suggested fixes."""
     try:
         yield

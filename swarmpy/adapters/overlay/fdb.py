@@ -3,8 +3,6 @@
 Uses raw netlink because entries are written and dumped by the thousand.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """rtnetlink messages and parsers for bridges, VXLAN devices, veth pairs and addresses."""
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import socket

@@ -1,7 +1,5 @@
 """Read-only inspection of an overlay network's namespace, with drift detection."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -60,7 +58,7 @@ class NamespaceState:
 
 
 @contextmanager
-def open_namespace(namespaces: NetnsManager, name: str) -> Generator[NamespaceState, None, None]:
+def open_namespace(namespaces: NetnsManager, name: str) -> Generator[NamespaceState]:
     """Open the named namespace and yield its state. Raises FileNotFoundError."""
     with namespaces.opened(name) as descriptor:
         with namespaces.entered(descriptor):

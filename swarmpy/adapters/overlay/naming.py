@@ -4,8 +4,6 @@ A network's namespace is named after its short ID. The full ID is in the alias o
 be deleted. A bridge port's alias holds the endpoint and task IDs.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace

@@ -1,11 +1,8 @@
 """ports.Overlay on Linux. Each operation runs as a job on the single thread that enters namespaces."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TypeVar
 
 from swarmpy.adapters.linux import netns
 from swarmpy.adapters.linux.netlink import Netlink
@@ -15,8 +12,6 @@ from swarmpy.adapters.overlay.errors import wrap_errors
 from swarmpy.adapters.overlay.naming import BRIDGE, LOOPBACK, VXLAN, container_end_name, port_name
 from swarmpy.adapters.overlay.reconcile import LinkReconciler
 from swarmpy.ports import Link, Neighbor, NetworkError, ObservedLink, VethPort
-
-T = TypeVar("T")
 
 
 def _ignore_step(name: str) -> None:
@@ -108,7 +103,7 @@ class KernelOverlay:
 
     # ------------------------------------------------------------ worker jobs
 
-    async def _run(self, job: Callable[[], T]) -> T:
+    async def _run[T](self, job: Callable[[], T]) -> T:
         def run_job() -> T:
             if not self._stale_names_removed:
                 self._remove_stale_names()
@@ -237,7 +232,7 @@ class KernelOverlay:
     @contextmanager
     def _open_namespace(
         self, operation: str, network_id: str, hints: Mapping[int, str] | None = None
-    ) -> Generator[tuple[int, Netlink], None, None]:
+    ) -> Generator[tuple[int, Netlink]]:
         """Yield the network namespace's descriptor and a netlink socket in it.
 
         Raises NetworkError if the namespace is missing or has another owner.

@@ -1,7 +1,5 @@
 """ports.PathProber: overlay and DNS probes sent from an overlay network's namespace."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
@@ -9,7 +7,6 @@ import struct
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import conflicts
@@ -17,8 +14,6 @@ from swarmpy.adapters.nftables.engine_rules import EngineRules
 from swarmpy.adapters.overlay.probe_packets import RETRY_INTERVAL, exchange
 from swarmpy.model.network.dataplane import OverlayProbe
 from swarmpy.ports import L2Endpoint, NetworkError
-
-T = TypeVar("T")
 
 
 class KernelPathProber:
@@ -57,11 +52,11 @@ class KernelPathProber:
         """
         try:
             return await asyncio.to_thread(conflicts.find_blocking_chains)
-        except (NetworkError, OSError):
+        except NetworkError, OSError:
             return ()
 
 
-async def _run_probe(func: Callable[..., T], *args: object) -> T:
+async def _run_probe[T](func: Callable[..., T], *args: object) -> T:
     try:
         return await asyncio.to_thread(func, *args)
     except OSError as error:

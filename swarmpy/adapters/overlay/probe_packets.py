@@ -8,8 +8,6 @@ A SYN leaves its checksum to the network card, as real TCP segments do. Some car
 VXLAN, which no ping shows.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import select
@@ -68,7 +66,7 @@ def _open_taps(namespaces: Collection[str], stack: ExitStack) -> dict[str, socke
     for count, namespace in enumerate(namespaces, 1):
         try:
             taps[namespace] = stack.enter_context(run_in_netns(namespace, _open_packet_socket))
-        except (NetworkError, OSError):
+        except NetworkError, OSError:
             if count == len(namespaces) and not taps:
                 raise
     return taps

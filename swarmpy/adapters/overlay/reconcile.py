@@ -4,8 +4,6 @@ The process may be killed after any step. The next call recognizes the partial s
 it.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Iterable, Sequence
 

@@ -8,8 +8,6 @@ The exception is a leader's entries, which are sent in parallel with its own wri
 promise nothing about the leader's disk, and replies are processed only after the write.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

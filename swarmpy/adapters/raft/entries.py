@@ -3,8 +3,6 @@
 An entry's first byte is its kind, numbered as in pysyncobj.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Errors of the Raft log, in addition to those in `ports.log`."""
 
-from __future__ import annotations
-
 import errno
 
 from swarmpy.ports import RaftError

@@ -1,12 +1,10 @@
 """`RaftLog`, the Raft implementation of `ReplicatedLog`: lifecycle, proposals, reads and membership."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from swarmpy.adapters.raft.consensus.core import ApplyFailed, Core, Proposal
 from swarmpy.adapters.raft.consensus.pinned import FAIL_REASON, CoreEnvironment, raft_node
@@ -37,8 +35,6 @@ from swarmpy.ports import (
     SnapshotData,
     StateMachine,
 )
-
-T = TypeVar("T")
 
 
 class RaftLog:
@@ -331,7 +327,9 @@ class RaftLog:
         """Get a read index from the current leader. Raise `NotLeaderError` or `NoQuorumError`."""
         return await self._await_read(self._require_running().core.request_read_index, timeout)
 
-    async def _await_read(self, request: Callable[[Callable[[T | None], None]], None], timeout: float) -> T:
+    async def _await_read[T](
+        self, request: Callable[[Callable[[T | None], None]], None], timeout: float
+    ) -> T:
         """Run a read request in the core and return its result. Raise `NotLeaderError` if that is None."""
         future: asyncio.Future[T | None] = asyncio.get_running_loop().create_future()
 
@@ -467,14 +465,14 @@ class RaftLog:
             raise NotLeaderError(self.status().leader)
         return driver
 
-    async def _with_timeout(self, work: Awaitable[T], timeout: float, failure: str) -> T:
+    async def _with_timeout[T](self, work: Awaitable[T], timeout: float, failure: str) -> T:
         try:
             async with asyncio.timeout(timeout):
                 return await work
         except TimeoutError:
             raise NoQuorumError(f"{failure} within {timeout:g} s") from None
 
-    async def unless_stopped(self, work: Awaitable[T]) -> T:
+    async def unless_stopped[T](self, work: Awaitable[T]) -> T:
         """Await `work`. Raise `NoQuorumError` if the log stops first."""
         task = asyncio.ensure_future(work)
         stopped = asyncio.ensure_future(self._stopped.wait())

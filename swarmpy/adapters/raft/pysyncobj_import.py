@@ -5,8 +5,6 @@ The package imports this module first, to put an empty one in its place. Restori
 would not do: a worker imports Raft when it is promoted, while other threads are running.
 """
 
-from __future__ import annotations
-
 import sys
 from types import ModuleType
 

@@ -1,7 +1,5 @@
 """Timeouts, sizes and windows of the Raft log."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

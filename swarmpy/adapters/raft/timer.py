@@ -1,7 +1,5 @@
 """A deadline timer that is cheap to postpone, as the driver does on most iterations."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

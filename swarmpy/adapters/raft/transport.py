@@ -9,8 +9,6 @@ addresses only from the log). A peer is connected while either channel is open. 
 when their channel breaks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

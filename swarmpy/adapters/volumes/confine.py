@@ -10,8 +10,6 @@ is read-only for it, and the kernel follows no symbolic link there, so no path i
 This is a script that imports only the standard library, so that it starts quickly.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

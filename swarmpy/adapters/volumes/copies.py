@@ -4,8 +4,6 @@ Between snapshots, a copy only makes the next one faster. During one, it may be 
 so the snapshot holds a shared lock on the volume's directory, and a locked copy is left alone.
 """
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import os

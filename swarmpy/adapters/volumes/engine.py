@@ -4,8 +4,6 @@ Staging space is itself an Engine volume, with a label. That puts it on the righ
 anything unknown to the Engine's directory, and lets a later daemon find it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -297,7 +295,7 @@ class EngineVolumes:
         """Remove a volume. Deleting its files can take long."""
         await self._client.request("DELETE", f"/volumes/{quote(name, safe='')}", read_timeout=None, slow=True)
 
-    def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes, None]:
+    def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes]:
         """Yield the volume's files as a tar archive."""
         return files.archive(Path(volume.mountpoint))
 

@@ -3,8 +3,6 @@
 Python's tarfile writes neither sparse files nor extended attributes, and would compete for the interpreter.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os
@@ -47,7 +45,7 @@ _IMMUTABLE = 0x10
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-async def archive(directory: Path) -> AsyncGenerator[bytes, None]:
+async def archive(directory: Path) -> AsyncGenerator[bytes]:
     """Yield the directory's content as a tar archive. Raises VolumeError, possibly after the last chunk."""
     async with run(directory, "tar", *_CREATE, fatal=_FAILURE) as tar:
         while data := await tar.stdout.read(MAX_CHUNK_BYTES):

@@ -1,7 +1,5 @@
 """Creates the folders, placeholder files and links in a volume for a project's path. All functions block."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import stat

@@ -4,8 +4,6 @@ The Engine copies those files into the volumes of a new container, which need no
 volumes' file system, so files can be renamed from it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import secrets

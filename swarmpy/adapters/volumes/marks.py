@@ -4,8 +4,6 @@ There it survives the loss of swarmpy's state directory, no container sees it, a
 the volume. All functions block.
 """
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 
@@ -23,7 +21,7 @@ def read(mountpoint: Path) -> Mark | None:
     """Return the mark of the volume at `mountpoint`, or None if it has no readable one."""
     try:
         return decoding.from_json(mountpoint.with_name(FILE_NAME).read_bytes(), Mark)
-    except (OSError, msgspec.MsgspecError):
+    except OSError, msgspec.MsgspecError:
         return None
 
 

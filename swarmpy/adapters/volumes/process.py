@@ -1,7 +1,5 @@
 """Child processes that are confined to a volume's directory (confine.py), and their error messages."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -4,8 +4,6 @@ The receiver is rsync's client and the sender its server. Neither takes argument
 common options are part of the stream protocol: nodes of different versions must agree on them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import tempfile

@@ -8,8 +8,6 @@ A task may put a link anywhere, at any time. So each directory is opened from it
 links, and its entries are reached through that descriptor. All functions block, and raise OSError.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os
@@ -19,15 +17,13 @@ import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar, cast
+from typing import cast
 
 import msgspec
 from msgspec.structs import replace
 
 from swarmpy.adapters.volumes import files
 from swarmpy.model import decoding
-
-T = TypeVar("T")
 
 _DESCRIPTORS = Path("/proc/self/fd")
 _STAMP = "trusted.swarmpy.stamp"
@@ -272,7 +268,7 @@ def _is_descriptor(path: Path) -> bool:
     return path.parent == _DESCRIPTORS
 
 
-def _read(entry: Path, attribute: str, kind: type[T]) -> T | None:
+def _read[T](entry: Path, attribute: str, kind: type[T]) -> T | None:
     try:
         value = os.getxattr(entry, attribute, follow_symlinks=_is_descriptor(entry))
         return cast(T, decoding.from_msgpack(value, kind))

@@ -1,7 +1,5 @@
 """Peer authentication: cluster, expiry and revocation checks, and rate limits for unauthenticated clients."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable
@@ -121,7 +119,7 @@ class Authenticator:
         try:
             der = peer_certificate(transport)
             return load_der(der).node_id if der else ""
-        except (CertificateError, RemoteError):
+        except CertificateError, RemoteError:
             return ""
 
 

@@ -1,7 +1,5 @@
 """The bootstrap client, for a host that has a join token but no certificate yet."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.adapters.wire import dialer

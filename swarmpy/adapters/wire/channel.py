@@ -4,8 +4,6 @@ TCP backpressure alone would not do. The socket is always read, so that pings ge
 not mistaken for a dead node. Credit limits unread data to the window plus one message.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

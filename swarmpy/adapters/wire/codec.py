@@ -1,7 +1,5 @@
 """msgpack encoding and strict decoding of RPC bodies, errors and channel frames."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 
@@ -124,7 +122,7 @@ def pack_error(error: RemoteError) -> bytes:
     """Encode `error`, omitting its `data` if that cannot be encoded."""
     try:
         return pack(error_to_body(error))
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return pack({"code": error.code, "message": error.message, "data": {}})
 
 

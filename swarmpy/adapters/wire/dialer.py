@@ -3,8 +3,6 @@
 The TLS context verifies the server's identity during the handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import io
@@ -98,7 +96,7 @@ async def tcp_probe(host: str, port: int, timeout: float) -> bool:
             if result == errno.EINPROGRESS:
                 await _wait_writable(sock, timeout)
                 result = sock.connect_ex((str(address), port))  # the kernel knows, however late the loop is
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return result in (0, errno.EISCONN, errno.ECONNREFUSED, errno.ECONNRESET)
 

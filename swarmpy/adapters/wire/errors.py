@@ -1,7 +1,5 @@
 """Translation of socket, TLS and HTTP errors into `TransportError` messages for the operator."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import socket

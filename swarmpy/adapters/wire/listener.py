@@ -4,8 +4,6 @@
 renewed certificate takes effect without reopening the port, and concurrent handshakes are limited.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

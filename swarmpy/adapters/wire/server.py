@@ -1,7 +1,5 @@
 """The RPC server: authenticates, authorizes and size-limits each request, then runs its handler."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """Limits and timeouts of the RPC transport. Per-method size limits are in `pki.authorization`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from swarmpy.pki.rate_limit import Rate

@@ -1,7 +1,5 @@
 """`TlsTransport`: `RpcTransport` over mutual TLS, combining the listener, the server and the client."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

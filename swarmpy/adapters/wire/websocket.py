@@ -3,8 +3,6 @@
 aiohttp reads and writes the frames. Its own heartbeat would drop a peer after one late pong.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -4,8 +4,6 @@ Standalone containers are discovered by their endpoint options, regardless of wh
 polls the Engine and syncs the attachments with the leader, as decided by `plan.agent.network.attachments`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -1,7 +1,5 @@
 """Aborts the local containers' connections to dead ones, so that their programs connect again."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Set

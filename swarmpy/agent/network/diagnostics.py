@@ -4,12 +4,9 @@ Reconciles all networks, probes the underlay, the overlays and DNS, checks the E
 to the requesting manager over `net.report`. `plan.network.diagnostics` interprets them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import TypeVar
 
 from swarmpy.agent.network.engine_firewall import confirm_loss
 from swarmpy.agent.network.probes import PeerMonitor
@@ -39,8 +36,6 @@ MAX_CONCURRENT_RUNS = 4
 MAX_FINDINGS = 200
 """Maximum failures of each kind in a report."""
 PROXY_HINT = "correct this; the node retries by itself"
-
-T = TypeVar("T")
 
 
 class NodeDiagnostics:
@@ -254,7 +249,7 @@ class NodeDiagnostics:
         ]
 
 
-async def _or_none(probe: Awaitable[T]) -> T | None:
+async def _or_none[T](probe: Awaitable[T]) -> T | None:
     """Return the probe's result, or None on a NetworkError, which is then reported as no response."""
     try:
         return await probe

@@ -1,7 +1,5 @@
 """Drift detection, and a bounded log of recent repairs for diagnostics."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

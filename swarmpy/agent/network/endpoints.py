@@ -4,8 +4,6 @@ An endpoint's options carry everything needed (see `plan.agent.network.endpoints
 between calls is what one container start requires.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from swarmpy.agent.network.reconciler import NetworkReconciler

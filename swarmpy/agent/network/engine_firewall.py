@@ -3,8 +3,6 @@
 The rules are not restored: whatever erased them also erased the operator's restrictions in `DOCKER-USER`.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from swarmpy.agent.health import NodeHealth
@@ -24,7 +22,7 @@ async def confirm_loss(prober: PathProber, engine: Engine) -> Condition | None:
     try:
         async with asyncio.timeout(ENGINE_TIMEOUT):
             info = await engine.info()
-    except (EngineError, TimeoutError):
+    except EngineError, TimeoutError:
         return None
     if not await prober.lacks_engine_rules(fresh=True):
         return None

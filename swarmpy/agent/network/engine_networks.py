@@ -4,8 +4,6 @@ They are created on demand and removed once the node no longer has the cluster n
 name would conflict with a later network of the same name. A task's private ones are removed when it ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping, Set

@@ -1,7 +1,5 @@
 """Applies, verifies and removes the VXLAN firewall and IPsec."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

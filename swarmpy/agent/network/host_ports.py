@@ -4,8 +4,6 @@ The Engine's DNAT rule applies only to new flows. A UDP sender that keeps its so
 previous container, or to the host itself if it sent while there was none.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

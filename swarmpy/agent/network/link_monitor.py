@@ -3,8 +3,6 @@
 Keeps the state between polls for `plan.agent.network.link_monitor`. The worker stops the affected containers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

@@ -3,8 +3,6 @@
 Polling the kernel reads every network on the node, so each change updates the cache instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Periodic probes of the overlay paths to other nodes. `plan.agent.network.paths` judges the results."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

@@ -3,8 +3,6 @@
 They are tracked for as long as a start may take, so that the reconciler does not remove them as unused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from swarmpy.model.lifecycle import TaskState

@@ -4,8 +4,6 @@ Drives `plan.agent.network.probes` with the node's `Prober`. Lost peers are pass
 paths that drop full-size packets are logged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

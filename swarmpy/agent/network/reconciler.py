@@ -4,8 +4,6 @@ Applies the actions from `plan.agent.network.reconcile` as soon as an input chan
 periodically to repair drift.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator, Mapping

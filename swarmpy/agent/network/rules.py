@@ -1,7 +1,5 @@
 """Programs load balancers, the routing mesh and DNS servers, and checks the first two for drift."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping

@@ -1,7 +1,5 @@
 """What the agent needs to know of a proxy that sends requests to tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Protocol
 

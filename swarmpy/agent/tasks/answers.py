@@ -4,8 +4,6 @@ Level-triggered: each plan replaces the set of probes. Nothing is persisted, so 
 a starting task gets its full timeout again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Only a task that was watched from its start to its exit counts as brief. After a
 restart of the daemon, its exit may not be its own, so its restart policy applies.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 

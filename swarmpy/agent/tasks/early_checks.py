@@ -4,8 +4,6 @@ Level-triggered: each plan replaces the set of checks (see `readiness.early_chec
 effect, so no task is stopped sooner than the Engine's own checks would have it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress

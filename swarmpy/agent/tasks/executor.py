@@ -1,7 +1,5 @@
 """Execution of Engine actions, with limits on their concurrency."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence

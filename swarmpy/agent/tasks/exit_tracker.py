@@ -4,8 +4,6 @@ Detects containers that exit during an Engine outage, containers that cannot hav
 and containers that a previous run of the daemon may still be starting.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterable
 

@@ -1,7 +1,5 @@
 """Gets a task's image into the Engine: from the managers, from its registry, or else from another node."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """Inspects and watches the volumes that tasks' images declare (see `plan.agent.tasks.image_volumes`)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

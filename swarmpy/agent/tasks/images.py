@@ -1,7 +1,5 @@
 """Image pulls, with Docker's pull policy, a concurrency limit and coalescing."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable
@@ -67,7 +65,7 @@ class ImagePuller:
         try:
             async with self._track(image):
                 await self._engine.pull(image, auth)
-        except (EngineUnavailableError, DownloadError):
+        except EngineUnavailableError, DownloadError:
             raise
         except EngineError as error:
             if not await self._engine.has_image(image):

@@ -1,7 +1,5 @@
 """Counting of containers' listeners, for as long as the plans ask (see `plan.agent.tasks.listeners`)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ persisted. After a restart, a listening container is detected by the first poll,
 timeout again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Stops a node's tasks before its host shuts down. The time limits are in `plan.agent.tasks.shutdown`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

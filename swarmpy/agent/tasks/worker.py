@@ -5,8 +5,6 @@ limited, because starting everything at once delays every container by seconds. 
 process exits are acted on (see `exit_tracker`); planning resumes when the Engine responds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Checks of a request's target, for the routes that reach past the cluster state. They raise ClusterError."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from swarmpy.api import request as body

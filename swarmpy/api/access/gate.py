@@ -1,7 +1,5 @@
 """The wrapper that enforces a route's permission, and logs the requests that are denied."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from swarmpy.api.context import ApiContext, Handler, restricted_user

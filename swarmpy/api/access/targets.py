@@ -4,8 +4,6 @@ They decide whether the request is served at all. The handler then reads only th
 cluster state (api/filtered_control.py), and the leader checks each command that it submits (plan/access).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from aiohttp import web

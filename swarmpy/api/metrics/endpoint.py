@@ -1,7 +1,5 @@
 """GET /metrics, on the API socket and on an optional TCP address that serves nothing else."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterable, Mapping

@@ -4,8 +4,6 @@ Sums over all targets count nothing twice: only the leader reports gauges of the
 counts only what it did as the leader. Labels name nodes and services, but never tasks or errors.
 """
 
-from __future__ import annotations
-
 import platform
 import time
 from collections import Counter

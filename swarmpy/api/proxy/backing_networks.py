@@ -1,7 +1,5 @@
 """The Engine networks that back cluster networks on this node."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from swarmpy.api import filters

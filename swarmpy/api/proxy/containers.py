@@ -4,8 +4,6 @@ A request that names a cluster network first gets its attachments from the leade
 forwarded to the Engine. Other requests are forwarded unchanged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress
@@ -228,7 +226,7 @@ class ContainerProxy:
             try:
                 standalone, local_networks = await self._context.local.attach(attach_request)
                 return standalone, dict(local_networks)
-            except (NotFound, Unavailable):
+            except NotFound, Unavailable:
                 raise
             except ClusterError as error:
                 if clock() >= deadline or not isinstance(error, FailedPrecondition):

@@ -1,7 +1,5 @@
 """Pure rewriting of container endpoint JSON between the client's view and the Engine's."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Buffered forwarding of requests that a handler has inspected and passes on to the Engine."""
 
-from __future__ import annotations
-
 import asyncio
 
 from aiohttp import web

@@ -5,8 +5,6 @@ exec, build sessions) and half-closed connections behave as they do on the Engin
 close` is added to every request, so that keep-alive cannot carry a second request past the router.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -118,7 +116,7 @@ class ConnectionRouter:
                 reader, writer = await asyncio.open_unix_connection(self.engine_path)
                 writer.write(b"GET /_ping HTTP/1.1\r\nHost: docker\r\nConnection: close\r\n\r\n")
                 return bool(await reader.read(1))
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             return False
         finally:
             if writer is not None:

@@ -4,8 +4,6 @@ Requests are matched against an allow-list and never tunnelled to the Engine. Re
 environment variables and of log and volume driver options, which often contain credentials.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

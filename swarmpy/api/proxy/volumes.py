@@ -4,8 +4,6 @@ The cluster's volumes are those with a record or a mark. Without the cluster sta
 marked one is protected. Requests that concern none of them go to the Engine unchanged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

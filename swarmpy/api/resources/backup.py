@@ -1,12 +1,9 @@
 """Disaster recovery endpoints: backup, restore, and pointing a node at a manager's new address."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
 from collections.abc import Callable
-from typing import TypeVar
 
 import msgspec
 from aiohttp import web
@@ -30,8 +27,6 @@ from swarmpy.ports import RestoreRequest
 from swarmpy.state.changes import Delete
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams import backup_file
-
-T = TypeVar("T")
 
 PASSPHRASE_HEADER = "X-Swarmpy-Passphrase"  # noqa: S105  a header's name
 MIN_PASSPHRASE_LENGTH = 8
@@ -118,7 +113,7 @@ class BackupApi:
         managers = self._context.local.view().managers
         return render.json_response({"managers": [{"id": key, "address": at} for key, at in managers]})
 
-    async def _in_thread(self, job: Callable[[], T]) -> T:
+    async def _in_thread[T](self, job: Callable[[], T]) -> T:
         """Run one job at a time, because each needs the memory for scrypt and a copy of the state."""
         async with self._lock:
             return await asyncio.to_thread(job)

@@ -1,7 +1,5 @@
 """Root CA rotation in the API: the `CAConfig` of a swarm update, and the progress of a rotation."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

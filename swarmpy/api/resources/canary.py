@@ -1,7 +1,5 @@
 """`/swarmpy/v1/services/{id}/promote`, `/abort`, `/pause` and `/resume`, and the first two for a stack."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from aiohttp import web

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/services/{id}/run` and `/runs`: start a job now, and list a scheduled job's runs."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from swarmpy.api import lookup, render

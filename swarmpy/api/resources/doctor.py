@@ -1,7 +1,5 @@
 """`/swarmpy/v1/doctor`: whether the cluster is sound, and would survive the loss of nodes."""
 
-from __future__ import annotations
-
 import asyncio
 
 from aiohttp import web

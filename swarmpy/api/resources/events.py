@@ -5,8 +5,6 @@ After a snapshot is installed, they describe the difference from the previous st
 through unchanged, except that events for the backing networks of cluster networks are hidden.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import deque
@@ -40,7 +38,7 @@ from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
-Lines = AsyncGenerator[bytes, None]
+Lines = AsyncGenerator[bytes]
 Event = dict[str, Any]
 
 HISTORY_SIZE = 256
@@ -468,7 +466,7 @@ def _is_backing_network_event(line: bytes) -> bool:
     try:
         event = json.loads(line)
         attributes = event["Actor"]["Attributes"]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return False
     return bool(event.get("Type") == "network" and attributes.get("type") == _DRIVER.decode())
 
@@ -477,5 +475,5 @@ def _event_time(line: bytes) -> int:
     try:
         event = json.loads(line)
         return int(event.get("timeNano") or 0)
-    except (ValueError, AttributeError, TypeError):
+    except ValueError, AttributeError, TypeError:
         return 0

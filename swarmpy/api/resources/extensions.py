@@ -1,7 +1,5 @@
 """`/swarmpy/v1` extensions to the Docker API: status, explain, progress, settings and diagnostics."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

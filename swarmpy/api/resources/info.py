@@ -1,7 +1,5 @@
 """GET /info: the Engine's response with its `Swarm` section replaced."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

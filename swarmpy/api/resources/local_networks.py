@@ -1,7 +1,5 @@
 """The error for a service that names one of the Engine's local networks instead of a cluster network."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -4,8 +4,6 @@ Each line has an 8-byte header (stream, length), unless the task has a TTY. With
 its node, service and task IDs, from which the CLI builds its prefix.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Callable, Coroutine, Iterator

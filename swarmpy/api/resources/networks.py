@@ -4,8 +4,6 @@ The Engine has a backing network (label io.swarmpy.network) for each cluster net
 Backing networks are shown as the cluster network, never as local networks.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -242,7 +240,7 @@ class NetworksApi:
         for item in unused:
             try:
                 await self._context.submit(RemoveNetwork(network=item.id))
-            except (FailedPrecondition, NotFound):
+            except FailedPrecondition, NotFound:
                 continue  # now in use, or already removed
             deleted.append(item.name)
         return render.json_response({**result, "NetworksDeleted": deleted or None})

@@ -1,7 +1,5 @@
 """Node endpoints: list, inspect, update, remove, and the progress of a drain."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 from aiohttp import web

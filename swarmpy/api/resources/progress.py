@@ -1,7 +1,5 @@
 """`/swarmpy/v1/progress`: rollout status of several services from one read."""
 
-from __future__ import annotations
-
 import msgspec
 from aiohttp import web
 

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/rebalance`: plan or start a rebalance, and report its progress."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """Secret and config endpoints: Docker's, plus `/swarmpy/v1/…/revisions`, which replaces the content."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any, Literal
 

@@ -1,7 +1,5 @@
 """Service endpoints: list, inspect, create, update and remove."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from aiohttp import web

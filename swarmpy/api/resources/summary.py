@@ -1,7 +1,5 @@
 """`/swarmpy/v1/summary`: the whole cluster as compact rows, optionally followed by their changes."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

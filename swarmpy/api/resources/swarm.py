@@ -1,7 +1,5 @@
 """Swarm endpoints: init, join, leave, inspect, update and unlock."""
 
-from __future__ import annotations
-
 import msgspec
 from aiohttp import web
 

@@ -4,8 +4,6 @@ Clients negotiate the API version from /_ping. It must report the Engine's versi
 passed through to the Engine.
 """
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from swarmpy.api.context import ApiContext, Handler, api_version, parse_version

@@ -1,7 +1,5 @@
 """Events of type `task`, which Swarm lacks: a task started, failed, completed or was shut down."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

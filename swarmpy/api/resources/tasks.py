@@ -1,7 +1,5 @@
 """Task endpoints: list and inspect."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from aiohttp import web

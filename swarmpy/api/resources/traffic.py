@@ -1,7 +1,5 @@
 """`/swarmpy/v1/traffic`: the recent request rate, errors and latency of the services that have routes."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from swarmpy.api import render

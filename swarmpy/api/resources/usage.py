@@ -1,7 +1,5 @@
 """`/swarmpy/v1/stats`: the live resource usage of running tasks on all nodes."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from swarmpy.api import render

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/volumes`: the node-local volumes of all nodes. Docker's `/volumes` is the local Engine's."""
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import AsyncIterator

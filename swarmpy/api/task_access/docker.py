@@ -4,8 +4,6 @@ The ID of a relayed exec instance is the Engine's, followed by the task's ID in 
 therefore route it without keeping state, and it never equals the ID of a local instance.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/targets`: resolves a service or slot to a task, and forwards connections to its ports."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

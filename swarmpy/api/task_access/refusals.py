@@ -1,7 +1,5 @@
 """Docker's container operations that a manager does not relay, and what to use instead."""
 
-from __future__ import annotations
-
 from swarmpy.model.objects import Task
 
 _SCALE = "`swarmpy service scale {service}=N` sets the number of tasks"

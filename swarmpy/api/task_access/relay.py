@@ -4,8 +4,6 @@ The manager writes every response head itself and limits what it buffers, becaus
 with the client's connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select
@@ -19,7 +17,7 @@ import msgspec
 from aiohttp import web
 
 from swarmpy.model import decoding
-from swarmpy.model.calls import NodeCall, Q
+from swarmpy.model.calls import NodeCall
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.streams import task_access as ts
@@ -64,7 +62,9 @@ class RemoteTask:
             yield await self._read_reply(call, stream), tunnel.receive_chunks(stream)
 
     @asynccontextmanager
-    async def session(self, call: NodeCall[Q, ts.Reply], params: Q) -> AsyncIterator[Stream]:
+    async def session[Q: msgspec.Struct](
+        self, call: NodeCall[Q, ts.Reply], params: Q
+    ) -> AsyncIterator[Stream]:
         """Yield a stream once the agent has connected its end."""
         async with open_call(self.control.open_stream, self.node, call, params) as stream:
             await self._read_reply(call, stream)
@@ -86,7 +86,7 @@ class RemoteTask:
         except (ValueError, RecursionError) as error:
             raise self._malformed(error) from None
 
-    async def _read_reply(self, call: NodeCall[Q, ts.Reply], stream: Stream) -> ts.Reply:
+    async def _read_reply[Q: msgspec.Struct](self, call: NodeCall[Q, ts.Reply], stream: Stream) -> ts.Reply:
         while not (message := await stream.recv()):
             continue
         try:

@@ -1,7 +1,5 @@
 """Finds volumes by asking the nodes, whose Engines know best what exists."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Asks the nodes which volumes their tasks got from their images (model/streams/image_volumes.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarmpy.model.objects import Node, Task

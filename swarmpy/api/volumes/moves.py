@@ -1,7 +1,5 @@
 """Requests volume moves and follows them in the cluster state. A move does not depend on its request."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ Data always goes to staging space first. An operation that is
 interrupted therefore needs no undoing: the agents drop what they staged, and the holds end.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

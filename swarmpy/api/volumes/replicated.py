@@ -1,7 +1,5 @@
 """Replicated volumes in the list of volumes, and their removal. The cluster state knows their copies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The flags that the list, inspect and ps commands of several groups share."""
 
-from __future__ import annotations
-
 from swarmpy.cli.parser.definitions import Flag
 from swarmpy.cli.parser.values import BOOL, FILTER, STRING
 

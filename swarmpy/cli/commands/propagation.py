@@ -1,7 +1,5 @@
 """The last step of every wait: until the change has taken effect on all nodes that are not down."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from typing import Any

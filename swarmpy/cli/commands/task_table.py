@@ -1,7 +1,5 @@
 """Task tables for `service ps`, `node ps` and `stack ps`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.format.human import (

@@ -3,8 +3,6 @@
 As in the docker CLI, a --format template may refer to them, but a misspelled field must fail.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 _SPEC = """Availability DriverConfiguration EndpointSpec Labels Mode Name Networks Ports Role RollbackConfig

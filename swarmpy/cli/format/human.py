@@ -1,7 +1,5 @@
 """Human-readable times, sizes, numbers and names, formatted as in the docker CLI."""
 
-from __future__ import annotations
-
 import re
 import time
 from datetime import UTC, datetime

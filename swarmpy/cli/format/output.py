@@ -3,8 +3,6 @@
 Commands print through this module. Only `echo_verbatim` lets control characters reach the terminal.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """`inspect --pretty` output for services and nodes, in Docker's layout."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

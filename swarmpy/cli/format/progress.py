@@ -1,7 +1,5 @@
 """Progress lines, which are redrawn in place on a terminal, and progress bars."""
 
-from __future__ import annotations
-
 import os
 import sys
 import unicodedata

@@ -1,7 +1,5 @@
 """The last log lines of a failed task, bounded and escaped, to be shown beside its error."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.cli.format.human import escape_control, short_id, truncate

@@ -1,7 +1,5 @@
 """--format templates: handling of fields that the API omits, and exit code 64 for template errors."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.format.fields import ZERO_VALUES, is_optional_field

@@ -4,8 +4,6 @@ argparse exits with 2 on every error, whereas Docker distinguishes invalid flags
 (1).
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 from typing import Any, NoReturn

@@ -4,8 +4,6 @@ The scripts pass the command line to `swarmpy __complete WORD...`. Candidates co
 definitions, and object names from the daemon. If the daemon is unreachable, names are silently omitted.
 """
 
-from __future__ import annotations
-
 from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser import registry as commands
 from swarmpy.cli.parser.definitions import Command, CommandError, Flag, ParsedArgs

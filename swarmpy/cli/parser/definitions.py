@@ -4,8 +4,6 @@ Help, parsing, shell completion and the reference page are all generated from th
 consistent. The classes avoid `dataclasses`, whose import would add 15 ms to every command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -8,8 +8,6 @@ argparse cannot express this syntax: it rejects values that start with a dash (`
 -5`), has no `--flag=false`, and does not accept flags between arguments.
 """
 
-from __future__ import annotations
-
 from swarmpy.cli.parser.definitions import SYNONYMS, ArgumentCountError, Command, Flag, FlagError, ParsedArgs
 from swarmpy.cli.parser.suggestions import suggest
 

@@ -1,7 +1,5 @@
 """--help output in Docker's layout, generated from the command definitions."""
 
-from __future__ import annotations
-
 import os
 import textwrap
 
@@ -13,7 +11,7 @@ def terminal_width() -> int:
     """Return the width from COLUMNS or the terminal, defaulting to 80."""
     try:
         return int(os.environ["COLUMNS"])
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         pass
     try:
         return os.get_terminal_size().columns or 80

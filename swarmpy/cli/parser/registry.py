@@ -3,8 +3,6 @@
 Maps each name to the module that defines it, so that an invocation imports only the module it needs.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag

@@ -3,8 +3,6 @@
 Each parser returns Docker API JSON objects, or raises ValueError with the docker CLI's message.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Any

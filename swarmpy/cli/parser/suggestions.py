@@ -1,7 +1,5 @@
 """Suggestions for mistyped commands, flags and choices."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 MIN_SIMILARITY = 0.7

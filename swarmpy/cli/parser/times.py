@@ -1,7 +1,5 @@
 """The values of `--since` and `--until`."""
 
-from __future__ import annotations
-
 import re
 import sys
 import time

@@ -4,8 +4,6 @@ Each parser returns the value for the API's JSON, or raises ValueError with the 
 Durations are in nanoseconds, CPUs in nano-CPUs and memory in bytes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -1,7 +1,5 @@
 """`swarmpy ssh-relay`: the remote end of `-H ssh://`. Connects each channel to the daemon's socket."""
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd
@@ -45,7 +43,7 @@ def relay(parsed: ParsedArgs) -> int:
 def _open_channel(session: Multiplexer, channel: int, path: str) -> None:
     try:
         sock = _connect(path)
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         message = f"no swarmpy daemon is listening at {path}. Start it there with {START_HINT}."
         session.send(Frame.DAEMON_DOWN, channel, message.encode())
     except PermissionError:

@@ -5,8 +5,6 @@ status. Secrets travel the same way and reach programs through `printf`, a built
 process's arguments and in no file.
 """
 
-from __future__ import annotations
-
 import getpass
 import secrets
 import shlex

@@ -4,8 +4,6 @@ Every part is checked against a list of allowed characters. Quoting would not be
 and the host into the shell commands of `ProxyCommand` and `Match exec`.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Authentication and host key checking are left to the user's configuration. ssh p
 writes its own messages to this process's stderr.
 """
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from collections.abc import Iterator, Sequence

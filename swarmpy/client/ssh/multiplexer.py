@@ -7,8 +7,6 @@ The relay first writes `GREETING`, which holds the protocol's version. After tha
 type (1 byte), a channel (4 bytes) and a length (4 bytes), big-endian, followed by that many bytes.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

@@ -4,8 +4,6 @@ A connection is one end of a socket pair, so nothing listens on this machine and
 process is killed, ssh reads the end of its stdin, and the relay and ssh exit.
 """
 
-from __future__ import annotations
-
 import atexit
 import itertools
 import socket

@@ -1,7 +1,5 @@
 """The top-level networks, volumes, secrets and configs of one stack file."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from swarmpy.compose.export.source import Json, unique_key

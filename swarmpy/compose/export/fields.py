@@ -1,7 +1,5 @@
 """Reading an API object so that no field is lost silently: whatever was not taken is reported."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Assembly of the exported files: groups services into stacks and decides who creates each object."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Conversion of a service's mounts, secrets and configs to Compose."""
 
-from __future__ import annotations
-
 import json
 
 from swarmpy.compose.export.definitions import Definitions

@@ -1,7 +1,5 @@
 """Conversion of a network to a Compose definition, or to the flags of `network create`."""
 
-from __future__ import annotations
-
 from ipaddress import ip_network
 
 from swarmpy.compose.export.source import Json, dig
@@ -72,5 +70,5 @@ def _flags_beyond_compose(network: Json) -> list[str]:
 def _first_host(subnet: str) -> str:
     try:
         return str(ip_network(subnet, strict=False)[1])
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return ""

@@ -4,8 +4,6 @@ A new cluster does not know where the volumes are. Once a task has run, volume a
 constraints go in an override file that is needed only once.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from dataclasses import dataclass, field

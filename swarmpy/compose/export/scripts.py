@@ -3,8 +3,6 @@
 The cluster's text appears in a script only as a quoted word, never in a comment.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Mapping
 

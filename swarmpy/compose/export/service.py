@@ -1,7 +1,5 @@
 """Conversion of one ServiceSpec to a Compose service, without the values that are defaults."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

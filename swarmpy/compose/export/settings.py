@@ -1,7 +1,5 @@
 """Notes on a cluster's own settings, which no file holds, with the command that sets each."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from typing import Any

@@ -1,7 +1,5 @@
 """The objects of the cluster that is exported, and the names that they get in the output."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Container

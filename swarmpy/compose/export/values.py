@@ -1,7 +1,5 @@
 """Readable Compose notation for durations, sizes, CPUs and file modes, and YAML output."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from typing import Any
 

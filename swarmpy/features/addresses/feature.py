@@ -1,7 +1,5 @@
 """Connects floating addresses and DNS names to a node."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/services/{id}/restore`: returns a service to the image and the data of its checkpoint."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from swarmpy.api import lookup

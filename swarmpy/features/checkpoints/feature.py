@@ -1,7 +1,5 @@
 """Connects checkpoints to a node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 

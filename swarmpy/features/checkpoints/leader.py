@@ -3,8 +3,6 @@
 It keeps nothing that a new leader would need. That one asks for the same step again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress
@@ -74,7 +72,7 @@ class Driver:
                 refusal = await self._call(node, step)
             except ClusterError as failure:
                 error = failure.message
-            except (TimeoutError, msgspec.ValidationError):
+            except TimeoutError, msgspec.ValidationError:
                 error = f"node {node.hostname} gave no valid answer"
             else:
                 await self._submit(AdvanceCheckpoint(id=checkpoint.id, step=step, refusal=refusal))

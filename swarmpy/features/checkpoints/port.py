@@ -1,7 +1,5 @@
 """The interfaces to a node's copies of volumes, and to its evidence of who has reached a container."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Literal, Protocol

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/stacks/{name}/data-rollback`: returns a stack to an earlier release, with its data."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 from functools import partial

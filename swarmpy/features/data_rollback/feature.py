@@ -1,7 +1,5 @@
 """Connects rollbacks with data to a node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Carries out rollbacks with data. Each attempt reads all volumes again, so a new leader just begins one."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import AsyncExitStack, suppress

@@ -1,7 +1,5 @@
 """The nodes' use of CPU, memory and disks, and the removal of images across the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Annotated
 

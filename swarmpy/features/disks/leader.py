@@ -3,8 +3,6 @@
 A node never removes an image on its own, because only the current cluster state tells what is needed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

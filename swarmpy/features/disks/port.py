@@ -1,7 +1,5 @@
 """The interface to the host's resource use, and to what takes up space in its Engine."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol

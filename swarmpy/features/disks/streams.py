@@ -1,7 +1,5 @@
 """The manager's end of the disk streams (model/streams/disks.py). What a node says is checked and bounded."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Builds an image for the leader, and serves its blobs (model/streams/builds.py)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack

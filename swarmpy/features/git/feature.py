@@ -1,7 +1,5 @@
 """Connects followed stacks to a node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 Methods raise Unavailable if another try may succeed, and another ClusterError if the commit is at fault.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass

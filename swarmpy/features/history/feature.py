@@ -1,7 +1,5 @@
 """Connects the history to a node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING

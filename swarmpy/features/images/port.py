@@ -1,7 +1,5 @@
 """The interfaces to pushed images: a manager's store of their blobs, and the images in the local Engine."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
@@ -9,7 +7,7 @@ from typing import Protocol
 
 from swarmpy.model.objects import Blob, Image
 
-ReadBlob = Callable[[Blob], AsyncGenerator[bytes, None]]
+ReadBlob = Callable[[Blob], AsyncGenerator[bytes]]
 """Yields a blob's content, and raises a ClusterError at the end if it does not have the blob's digest."""
 
 
@@ -31,7 +29,7 @@ class BlobStore(Protocol):
     def hold(self) -> AbstractContextManager[None]:
         """Keep `sweep` from removing anything during the block, as a push needs until it is recorded."""
 
-    def read(self, digest: str) -> AsyncGenerator[bytes, None]:
+    def read(self, digest: str) -> AsyncGenerator[bytes]:
         """Yield a blob, unverified, in chunks of at most `MAX_CHUNK_BYTES`."""
 
     async def write(self, blob: Blob, chunks: AsyncIterator[bytes]) -> None:

@@ -5,8 +5,6 @@ then `{}` or `{"failed": TEXT}`. After a digest mismatch the receiver sends `{"v
 so that the sender drops a corrupt copy. Any other message ends the transfer.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import AsyncExitStack, aclosing
@@ -153,7 +151,7 @@ async def replicate(
     return errors
 
 
-async def _messages(store: BlobStore, digest: str) -> AsyncGenerator[Body, None]:
+async def _messages(store: BlobStore, digest: str) -> AsyncGenerator[Body]:
     try:
         async with aclosing(store.read(digest)) as chunks:
             async for data in chunks:
@@ -164,7 +162,7 @@ async def _messages(store: BlobStore, digest: str) -> AsyncGenerator[Body, None]
         yield {}
 
 
-async def receive_blob(stream: Stream, blob: Blob) -> AsyncGenerator[bytes, None]:
+async def receive_blob(stream: Stream, blob: Blob) -> AsyncGenerator[bytes]:
     """Implements `ReadBlob` on a stream."""
     await stream.send({"blob": blob.digest})
     try:
@@ -177,7 +175,7 @@ async def receive_blob(stream: Stream, blob: Blob) -> AsyncGenerator[bytes, None
         raise
 
 
-async def read_blob(store: BlobStore, blob: Blob) -> AsyncGenerator[bytes, None]:
+async def read_blob(store: BlobStore, blob: Blob) -> AsyncGenerator[bytes]:
     """Implements `ReadBlob` on the local store."""
     try:
         async with aclosing(verified(blob, store.read(blob.digest))) as chunks:
@@ -232,7 +230,7 @@ async def relay_blobs(sender: Stream, receiver: Stream) -> None:
     await sender.send({"end": True})
 
 
-async def _chunks(stream: Stream) -> AsyncGenerator[bytes, None]:
+async def _chunks(stream: Stream) -> AsyncGenerator[bytes]:
     while message := await next_message(stream):
         data = message.get("data")
         if not isinstance(data, bytes) or not data:
@@ -240,7 +238,7 @@ async def _chunks(stream: Stream) -> AsyncGenerator[bytes, None]:
         yield data
 
 
-async def verified(blob: Blob, chunks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+async def verified(blob: Blob, chunks: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
     """Yield `chunks`, and raise CorruptBlobError at their end if they are not the blob."""
     checksum = hashlib.sha256()
     size = 0

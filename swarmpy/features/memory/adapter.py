@@ -1,7 +1,5 @@
 """`HostMemory` from /proc and the memory controller of cgroup v1 or v2."""
 
-from __future__ import annotations
-
 import mmap
 import re
 from collections.abc import Mapping

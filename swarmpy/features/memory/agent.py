@@ -1,7 +1,5 @@
 """Watches a node's memory, reports a lasting shortage, and ends a build or task before the node stalls."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

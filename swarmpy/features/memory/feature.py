@@ -1,7 +1,5 @@
 """Connects the memory guard to a node."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from swarmpy.node.feature import Feature

@@ -1,7 +1,5 @@
 """What the memory guard needs from the kernel."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/receivers`: where notifications go. No reply or error contains a URL."""
 
-from __future__ import annotations
-
 import msgspec
 from aiohttp import web
 

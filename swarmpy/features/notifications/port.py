@@ -1,7 +1,5 @@
 """The port through which managers send notifications."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from swarmpy.model.objects import Notification

@@ -1,7 +1,5 @@
 """The `Consoles` port over the Engine's socket."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress

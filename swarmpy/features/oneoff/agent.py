@@ -4,8 +4,6 @@ A start uses up a permit, which only an attachment to a task that is not yet mea
 are kept in memory, so a node that restarts and cannot tell whether the command ran fails the task.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 A manager keeps nothing but the attached connection, so any manager can serve each request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from contextlib import suppress
@@ -177,7 +175,7 @@ class OneOffsApi:
             remote = reach(self._context, state, state.tasks[params.task])
             try:
                 await call_node(remote.control.open_stream, remote.node, CONTROL, params)
-            except (TimeoutError, msgspec.ValidationError):
+            except TimeoutError, msgspec.ValidationError:
                 raise HttpError(503, f"node {remote.node.hostname} did not confirm the request") from None
         return web.Response(status=204)
 

@@ -1,7 +1,5 @@
 """The leader's loop that removes abandoned one-off tasks, and releases the volumes of those that ended."""
 
-from __future__ import annotations
-
 from swarmpy.features.oneoff.plan import cleanup
 from swarmpy.manager.leader_loop import LeaderContext
 

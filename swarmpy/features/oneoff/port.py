@@ -1,7 +1,5 @@
 """The interface to the main process of a container."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol

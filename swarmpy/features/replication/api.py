@@ -1,7 +1,5 @@
 """`/swarmpy/v1/volumes/{id}/replication`: converting a volume in either direction, and changing its size."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from swarmpy.api.audit import audit

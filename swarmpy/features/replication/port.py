@@ -3,8 +3,6 @@
 The port decides nothing. Which copy is current, and when a frozen primary may go on, is for Raft to say.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """The manager's end of the access log streams: one log of the proxies on all nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Connects snapshots, and restores from them, to a node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """A manager's file of the last log lines of failed releases. Logs may hold anything, so Raft has none."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import msgspec
@@ -54,5 +52,5 @@ class FailureLogStore(AgentPart):
     def _load(self) -> list[FailureLogs]:
         try:
             return decoding.from_json(self._disk.read(PATH), list[FailureLogs])
-        except (OSError, ValueError, msgspec.MsgspecError):  # the other managers have copies
+        except OSError, ValueError, msgspec.MsgspecError:  # the other managers have copies
             return []

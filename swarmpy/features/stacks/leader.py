@@ -1,7 +1,5 @@
 """Drives the running releases. All their progress is in the cluster state, so a new leader just continues."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

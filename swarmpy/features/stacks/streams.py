@@ -1,7 +1,5 @@
 """A deployment's requests: about bind sources, volumes, images, routes, and the logs of its failed tasks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from dataclasses import replace

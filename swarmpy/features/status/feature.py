@@ -1,7 +1,5 @@
 """Connects the overview to a node."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ It is unrelated to the node CA. A rotation of that CA therefore leaves tokens va
 can pass for a node's.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import ssl

@@ -1,7 +1,5 @@
 """Connects the WireGuard underlay to a node."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """WireGuard's X25519 keys, in base64."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable
 

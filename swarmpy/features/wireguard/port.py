@@ -1,7 +1,5 @@
 """The port for a node's WireGuard tunnel."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Protocol
 

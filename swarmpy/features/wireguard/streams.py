@@ -1,7 +1,5 @@
 """Collects the nodes' tunnel reports, for `net peers` and `net doctor`."""
 
-from __future__ import annotations
-
 from swarmpy.features.wireguard.plan.config import members
 from swarmpy.model.calls import Empty
 from swarmpy.model.network.tunnels import REPORT, TunnelReport

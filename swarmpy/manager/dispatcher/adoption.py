@@ -1,7 +1,5 @@
 """Collects a node's running tasks in its first session after a restore (see `plan.admission.adoption`)."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarmpy.manager.dispatcher.heartbeats import Submit

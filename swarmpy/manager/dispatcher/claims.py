@@ -5,8 +5,6 @@ the identity, there are two machines, and the newcomer is the copy. Nothing less
 copy removes its containers. Without proof, a suspicious newcomer is only asked to try again.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 

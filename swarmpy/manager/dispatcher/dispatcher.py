@@ -5,8 +5,6 @@ receives status reports and heartbeats. Its state is soft: after a leader change
 receives a full update.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

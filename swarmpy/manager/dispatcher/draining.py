@@ -4,8 +4,6 @@ The state lasts for one leader term. A new leader repeats the bounded wait for e
 running but no longer desired.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import replace

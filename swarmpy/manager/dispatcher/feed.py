@@ -1,7 +1,5 @@
 """The interface through which a feature takes part in the agents' sessions on the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 

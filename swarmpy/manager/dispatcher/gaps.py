@@ -4,8 +4,6 @@ A gap outlasts its cause until the nodes have the new task in their load balance
 would release its requests to a task on another node that cannot reach the new task yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from math import inf

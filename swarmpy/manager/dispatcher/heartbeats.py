@@ -3,8 +3,6 @@
 Missed heartbeats are committed as node observations. `plan.liveness` decides what happens to the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

@@ -4,16 +4,11 @@ One change can wake thousands of sessions. Serving them all in one iteration wou
 delay Raft messages from the other managers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Generator
-from typing import TypeVar
 
 from swarmpy.plan.types import IncrementalWork
-
-T = TypeVar("T")
 
 
 class TickLimiter:
@@ -36,7 +31,7 @@ class TickLimiter:
         self._queue.append(waiter)
         await waiter
 
-    async def run_steps(self, steps: Generator[None, None, T]) -> T:
+    async def run_steps[T](self, steps: Generator[None, None, T]) -> T:
         """Run a generator to completion, taking one permit per step, and return its result."""
         work = IncrementalWork(steps)
         for _ in work:

@@ -1,7 +1,5 @@
 """One-off messages from the leader to agents over their sessions, without retries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """Leader-side state of one agent session: the desired assignments and what has been sent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The leader's network table cache and per-session deltas. Each table is built once per change."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Set
 from dataclasses import dataclass, field
 from math import inf

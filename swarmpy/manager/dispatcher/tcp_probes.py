@@ -1,7 +1,5 @@
 """TCP liveness probes for unresponsive nodes. The kernel answers even if the daemon is slow or down."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Validation of addresses reported by nodes, which are programmed into every node's kernel."""
 
-from __future__ import annotations
-
 import ipaddress
 
 

@@ -1,7 +1,5 @@
 """The leader's certificate service: token-authenticated joins, certificate renewal and CA rotation."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from itertools import count
 

@@ -4,8 +4,6 @@ Such a node keeps asking the followers for a session, and they redirect it. They
 over to one of them if the node does not turn up. A dead node asks nobody, so it costs nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ SwarmKit also connects back to a joining manager. A leader that no other manager
 leadership.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

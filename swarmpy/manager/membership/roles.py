@@ -5,8 +5,6 @@ membership (`control.join_raft`). On demotion the Raft member is removed first, 
 it is the leader, and then the role changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Asks the nodes what they have at the sources of writable bind mounts; see plan/volumes/binds.py."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

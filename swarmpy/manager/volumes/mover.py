@@ -1,7 +1,5 @@
 """Carries out the volume moves in the cluster state. A new leader starts those in progress again."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

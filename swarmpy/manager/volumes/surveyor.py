@@ -1,7 +1,5 @@
 """Asks the nodes which of them has the volumes that tasks wait for; see plan/volumes/survey.py."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """The autoscaling policy: parser for the value of `--autoscale` and its label."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The steps of a canary: parser for the value of `--canary` and its label."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

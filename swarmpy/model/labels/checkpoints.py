@@ -1,7 +1,5 @@
 """The opt-out from checkpoints: parser for the value of `--checkpoint` and its label."""
 
-from __future__ import annotations
-
 LABEL = "io.swarmpy.checkpoint"
 
 

@@ -1,7 +1,5 @@
 """Job schedules: parsers for `--schedule` and its companion labels, and the times that a schedule selects."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, tzinfo

@@ -1,7 +1,5 @@
 """Start order: parser for the value of `--depends-on` and its label, and cycle detection."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from graphlib import CycleError, TopologicalSorter

@@ -3,8 +3,6 @@
 They are labels of the container spec, not of the service, so that a change replaces the tasks.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterable, Mapping
@@ -209,6 +207,6 @@ def matches(patterns: Iterable[str], source: str) -> bool:
     return any(
         len(wanted) <= len(parts)
         and bool(wanted[0]) == bool(parts[0])  # both are paths, or both are CDI names
-        and all(map(fnmatchcase, parts, wanted))
+        and all(map(fnmatchcase, parts, wanted, strict=False))
         for wanted in (pattern.split("/") for pattern in patterns)
     )

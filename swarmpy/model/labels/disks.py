@@ -1,7 +1,5 @@
 """The cluster labels that set the disk threshold and log rotation."""
 
-from __future__ import annotations
-
 THRESHOLD_LABEL = "io.swarmpy.disk-threshold"
 ROTATION_LABEL = "io.swarmpy.log-rotation"
 ON, OFF = "on", "off"

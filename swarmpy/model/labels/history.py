@@ -1,7 +1,5 @@
 """The cluster label that turns the history on and sets its size, and the service label that opts out."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

@@ -1,6 +1,4 @@
 """The cluster label that lets nodes kill a task that is about to exhaust their memory."""
 
-from __future__ import annotations
-
 GUARD_LABEL = "io.swarmpy.memory-guard"
 ON, OFF = "on", "off"

@@ -1,7 +1,5 @@
 """The opt-out from `service rebalance`: parser for the value of `--skip-rebalance` and its label."""
 
-from __future__ import annotations
-
 SKIP_LABEL = "io.swarmpy.skip-rebalance"
 
 

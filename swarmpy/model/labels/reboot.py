@@ -1,7 +1,5 @@
 """The node label with which `swarmpy node reboot` announces a reboot: `RUN,UNTIL[,AVAILABILITY]`."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Admission, the CLI's flags and the Compose loader all validate through this modu
 when its label is used, so that the CLI starts fast.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from importlib import import_module
 from typing import Any

@@ -1,7 +1,5 @@
 """The cluster label that sets how many releases of each stack are kept."""
 
-from __future__ import annotations
-
 LABEL = "io.swarmpy.release-history-limit"
 DEFAULT_LIMIT, MAX_LIMIT = 10, 100
 

@@ -1,7 +1,5 @@
 """The label with which a service asks for replicated volumes, and their sizes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -3,8 +3,6 @@
 Every value that reaches the proxy's configuration is matched against a list of allowed characters here.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from functools import lru_cache

@@ -4,8 +4,6 @@ A label of the cluster spec records a choice, and a field of the cluster object 
 field is empty (0, False or "") in a cluster that is older than the setting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass

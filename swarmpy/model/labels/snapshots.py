@@ -1,7 +1,5 @@
 """The labels that concern snapshots: a service's command and releases, and a volume's exclusion."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 

@@ -1,7 +1,5 @@
 """Volume affinity: its label and values."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 LABEL = "io.swarmpy.volume-affinity"

@@ -3,8 +3,6 @@
 Results are cached, because the same few subnets are parsed repeatedly.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_interface, ip_network

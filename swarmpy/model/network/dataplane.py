@@ -4,8 +4,6 @@ plan/agent/network derives them from network tables, and they are passed through
 strings without a prefix length unless described as CIDR. A *sandbox* is the path of a network namespace.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 

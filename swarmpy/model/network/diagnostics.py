@@ -1,7 +1,5 @@
 """Reports and findings of network diagnostics (`net doctor`), as sent between nodes and by the API."""
 
-from __future__ import annotations
-
 import msgspec
 
 from swarmpy.model.network.host_usage import HostUsage

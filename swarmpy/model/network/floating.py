@@ -1,7 +1,5 @@
 """Floating addresses: what is stored about one, and what the leader and the nodes tell each other."""
 
-from __future__ import annotations
-
 import msgspec
 
 from swarmpy.model.calls import NodeCall

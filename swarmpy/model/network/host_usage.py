@@ -3,8 +3,6 @@
 Nodes report this in their description, so every change is a Raft log write and the lists are bounded.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 MAX_PORTS, MAX_ADDRESSES, MAX_ROUTES = 256, 128, 128

@@ -1,7 +1,5 @@
 """The IPsec master keys of encrypted overlay networks."""
 
-from __future__ import annotations
-
 from swarmpy.model.codec import StrictStruct
 
 

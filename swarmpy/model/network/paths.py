@@ -1,7 +1,5 @@
 """Broken overlay paths: what a node's probes have found, and what the leader concludes from all reports."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

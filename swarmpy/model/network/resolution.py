@@ -1,7 +1,5 @@
 """What a host name outside the cluster resolves to."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -5,8 +5,6 @@ to program links, forwarding, load balancing and DNS. Addresses are strings with
 described as CIDR.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

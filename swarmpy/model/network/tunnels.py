@@ -3,8 +3,6 @@
 Keys are in base64, and an endpoint is HOST:PORT with an IP address as the host.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from typing import Literal, NamedTuple

@@ -7,8 +7,6 @@ Data decided by managers derives from `StrictStruct`. Data reported by nodes doe
 unknown fields, and nodes report everything again to each new leader.
 """
 
-from __future__ import annotations
-
 from typing import get_args
 
 from swarmpy.model.objects.addresses import Address

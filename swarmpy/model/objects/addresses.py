@@ -1,7 +1,5 @@
 """The addresses through which visitors reach the cluster."""
 
-from __future__ import annotations
-
 from swarmpy.model.dns_records import DnsRecords
 from swarmpy.model.network.floating import Floating
 from swarmpy.model.objects.base import Object

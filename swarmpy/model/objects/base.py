@@ -1,7 +1,5 @@
 """The base class of the objects in the cluster state."""
 
-from __future__ import annotations
-
 from swarmpy.model.codec import StrictStruct
 
 

@@ -1,7 +1,5 @@
 """The certificates of routes, and the authorities that issue them."""
 
-from __future__ import annotations
-
 from swarmpy.model.codec import StrictStruct
 from swarmpy.model.objects.base import Object
 

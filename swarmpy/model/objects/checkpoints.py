@@ -1,7 +1,5 @@
 """The copy of a service's volumes from before a new image; see docs/design/checkpoints.md."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from swarmpy.model.objects.base import Object

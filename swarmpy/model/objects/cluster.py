@@ -1,7 +1,5 @@
 """The cluster object, which holds the settings and keys that all nodes share."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from swarmpy.model.codec import StrictStruct

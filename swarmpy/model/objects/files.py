@@ -1,7 +1,5 @@
 """Secrets and configs."""
 
-from __future__ import annotations
-
 from swarmpy.model.objects.base import Object
 from swarmpy.model.specs import FileSpec, file_view
 

@@ -1,7 +1,5 @@
 """Followed stacks and their builds."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from swarmpy.model.codec import StrictStruct

@@ -1,7 +1,5 @@
 """Pushed images."""
 
-from __future__ import annotations
-
 from swarmpy.model.codec import StrictStruct
 from swarmpy.model.objects.base import Object
 

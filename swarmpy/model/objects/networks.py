@@ -1,7 +1,5 @@
 """Networks, the addresses allocated in them, and attached standalone containers."""
 
-from __future__ import annotations
-
 from swarmpy.model.codec import StrictStruct
 from swarmpy.model.objects.base import Object
 from swarmpy.model.specs import NetworkSpec, network_view

@@ -1,7 +1,5 @@
 """Nodes, with what they report about themselves."""
 
-from __future__ import annotations
-
 import msgspec
 
 from swarmpy.model.codec import StrictStruct

@@ -1,7 +1,5 @@
 """Receivers of notifications, and what is sent to them."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from swarmpy.model.codec import StrictStruct

@@ -1,7 +1,5 @@
 """The releases of stacks."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from swarmpy.model.codec import StrictStruct

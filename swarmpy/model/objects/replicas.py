@@ -1,7 +1,5 @@
 """Replicated volumes and their copies."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from swarmpy.model.codec import StrictStruct

@@ -1,7 +1,5 @@
 """What is wrong with a routed service, going by its requests. Times are cluster time in ns."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from swarmpy.model.codec import StrictStruct

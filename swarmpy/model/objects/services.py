@@ -1,7 +1,5 @@
 """Services, with the progress of their updates, canaries, runs and scaling."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Snapshots of volumes, and the repository that stores them."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from swarmpy.model.codec import StrictStruct

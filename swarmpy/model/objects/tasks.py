@@ -1,7 +1,5 @@
 """Tasks, with the status that their nodes report."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Users, and the grants of stacks."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from msgspec.structs import replace

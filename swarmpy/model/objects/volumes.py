@@ -1,7 +1,5 @@
 """Volumes, with their holds, moves and restores."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from swarmpy.model.codec import StrictStruct

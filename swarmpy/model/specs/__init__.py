@@ -7,8 +7,6 @@ that return the effective value.
 As in Docker's API, durations are integer nanoseconds, CPU is in nano-CPUs and memory is in bytes.
 """
 
-from __future__ import annotations
-
 from swarmpy.model.specs.base import (
     SECOND,
     compact_json,

@@ -1,11 +1,9 @@
 """The base struct of all specs, their stored JSON form, and cached typed views."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 import msgspec.inspect
@@ -25,9 +23,6 @@ exceed 2**64 - 1.
 
 class Spec(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
     """Base class of specs: frozen, with PascalCase field names, ignoring unknown fields."""
-
-
-S = TypeVar("S", bound=Spec)
 
 
 def _without_nulls(value: Any) -> Any:
@@ -90,7 +85,7 @@ def compact_json(raw: Any) -> str:
     return json.dumps(raw, separators=(",", ":"), ensure_ascii=False)
 
 
-def view(kind: type[S], text: str) -> S:
+def view[S: Spec](kind: type[S], text: str) -> S:
     """Return the typed view of a stored spec. Raises InvalidArgument with the path of the invalid field."""
     result: S = _cached_view(kind, text)
     return result
@@ -111,7 +106,7 @@ def parse_spec(text: str) -> Any:
         raise InvalidArgument("the spec is nested too deeply") from None
 
 
-def convert_spec(kind: type[S], raw: Any) -> S:
+def convert_spec[S: Spec](kind: type[S], raw: Any) -> S:
     """Convert parsed JSON to `kind`. Raises InvalidArgument with the path of the invalid field."""
     try:
         return decoding.convert(raw, kind)

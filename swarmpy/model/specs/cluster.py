@@ -1,7 +1,5 @@
 """Cluster and node specs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

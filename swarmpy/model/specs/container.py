@@ -1,7 +1,5 @@
 """The container spec of a task."""
 
-from __future__ import annotations
-
 import posixpath
 from typing import Any
 

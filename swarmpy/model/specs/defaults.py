@@ -1,7 +1,5 @@
 """Docker's defaults for the fields that a stored spec leaves out."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any
 

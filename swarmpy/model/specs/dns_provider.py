@@ -1,7 +1,5 @@
 """The JSON in the secret that `--acme-dns-secret` names."""
 
-from __future__ import annotations
-
 from typing import Annotated
 from urllib.parse import quote, quote_plus
 

@@ -1,7 +1,5 @@
 """Specs of secrets and configs, and the references by which a container mounts them as files."""
 
-from __future__ import annotations
-
 import posixpath
 from typing import Any, ClassVar
 

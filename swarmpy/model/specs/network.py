@@ -1,7 +1,5 @@
 """Network specs: driver, subnets and options."""
 
-from __future__ import annotations
-
 import msgspec
 
 from swarmpy.model.specs.base import Spec, view

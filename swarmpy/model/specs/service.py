@@ -1,7 +1,5 @@
 """Service specs: modes, update settings and ports."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Task templates: container, resources, restart policy and placement."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

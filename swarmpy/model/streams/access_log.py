@@ -4,8 +4,6 @@ The manager sends an `AccessLogRequest` as the stream's parameters and gets `Acc
 existing entries, a reply with `live`, and with `follow` the later entries.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import msgspec

@@ -1,7 +1,5 @@
 """Sources of bind mounts: the stream kinds that inspect paths on a node and create directories there."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -5,8 +5,6 @@ node's `{"context": true}` it sends the context, a tar archive, as `{"data": BYT
 sends `Event`s, the last of which has the image or the error, and then serves the image's blobs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """The call by which the leader has a node take one step of a checkpoint. Any step may be repeated."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

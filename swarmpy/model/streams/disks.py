@@ -4,8 +4,6 @@ On `USAGE` the agent sends one `NodeUsage`. On `PRUNE` the manager sends `Needed
 agent then sends a `PruneEvent` for each thing that it removes, and a last one with the `summary`.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from swarmpy.model.calls import Empty, NodeCall

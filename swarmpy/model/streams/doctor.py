@@ -3,8 +3,6 @@
 The manager sends an empty message, which the node answers at once with `Time`. `Report` follows.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

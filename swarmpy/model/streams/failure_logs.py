@@ -1,7 +1,5 @@
 """The last log lines of a failed release's tasks: the calls that store them on a manager, and read them."""
 
-from __future__ import annotations
-
 import msgspec
 
 from swarmpy.model.calls import Done, NodeCall

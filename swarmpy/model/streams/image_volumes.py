@@ -1,7 +1,5 @@
 """Volumes that only a task's image declares (`VOLUME`): the stream kind that asks a node for them."""
 
-from __future__ import annotations
-
 import msgspec
 
 from swarmpy.model.calls import NodeCall

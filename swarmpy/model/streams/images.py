@@ -1,7 +1,5 @@
 """The call that has a node get an image before a task needs it."""
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

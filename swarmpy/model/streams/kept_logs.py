@@ -3,8 +3,6 @@
 A search gets `SearchReply` messages: one with a `Survey`, then the lines in order, and then one with `end`.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """The calls that connect a client to the container of a one-off command."""
 
-from __future__ import annotations
-
 import msgspec
 
 from swarmpy.model.calls import Done, NodeCall

@@ -4,8 +4,6 @@ Times are in ns since the epoch. Records are read by later versions, so a field 
 and with a default.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

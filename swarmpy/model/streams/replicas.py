@@ -4,8 +4,6 @@ The leader keeps `SYNC` open for its term. Both ends send their whole view whene
 every `KEEPALIVE` seconds: the leader `Assignments`, and the node a `NodeReport`.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

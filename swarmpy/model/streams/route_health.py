@@ -1,7 +1,5 @@
 """The calls that read a node's failed requests and ejected tasks, and have it probe a task."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

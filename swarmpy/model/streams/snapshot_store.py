@@ -4,8 +4,6 @@ The manager sends a `Request` and then its content, and the node answers with co
 `failed`, any number of times. Content is a series of `data` messages and an `end`.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Literal
 

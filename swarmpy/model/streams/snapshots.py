@@ -11,8 +11,6 @@
 During a `SAVE`, the agent also sends `progress` at any time. It stops as soon as the stream ends.
 """
 
-from __future__ import annotations
-
 import re
 
 import msgspec

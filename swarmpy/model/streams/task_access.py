@@ -4,8 +4,6 @@ Both ends send bytes as {"data": ...} and close their direction with {"eof": tru
 is a `Reply`. It ends a session with {"end": true}, and sends empty messages to detect a closed stream.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 import msgspec

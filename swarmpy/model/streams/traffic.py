@@ -3,8 +3,6 @@
 The agent answers a `Query` with one `Totals`. Managers compute the differences between readings.
 """
 
-from __future__ import annotations
-
 import operator
 from typing import Annotated
 
@@ -54,11 +52,11 @@ class Counts(msgspec.Struct, frozen=True):
         return self.responses[-1]
 
     def __add__(self, other: Counts) -> Counts:
-        return Counts.of(list(map(operator.add, self.values, other.values)))
+        return Counts.of(list(map(operator.add, self.values, other.values, strict=False)))
 
     def since(self, earlier: Counts) -> Counts:
         """Return the increase over an earlier reading, or nothing if the counters were reset in between."""
-        increase = list(map(operator.sub, self.values, earlier.values))
+        increase = list(map(operator.sub, self.values, earlier.values, strict=False))
         return Counts.of(increase) if min(increase) >= 0 else Counts()
 
     def percentile(self, fraction: float) -> float | None:

@@ -4,8 +4,6 @@ The manager sends a `UsageRequest` as the stream's parameters and gets a `UsageR
 that it sends is another request. Agents report only counters and keep nothing; the manager computes rates.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

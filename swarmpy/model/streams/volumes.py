@@ -17,8 +17,6 @@ ways until each end has sent an empty one. A node that cannot take part answers 
 Unimplemented instead of `ready`.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 import google_crc32c

@@ -3,8 +3,6 @@
 Imports nothing from swarmpy, so that the CLI starts fast.
 """
 
-from __future__ import annotations
-
 import re
 
 NANOSECONDS = {

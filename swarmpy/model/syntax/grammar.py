@@ -3,8 +3,6 @@
 Each raises ValueError with the message of the docker CLI. Slow imports are deferred, so the CLI starts fast.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 
@@ -42,7 +40,7 @@ def parse_nano_cpus(text: str) -> int:
         if len(text) > _MAX_LENGTH or not _RATIONAL.fullmatch(text):
             raise ValueError(text)
         cpus = Fraction(text) * 10**9
-    except (ValueError, ZeroDivisionError):
+    except ValueError, ZeroDivisionError:
         raise ValueError(f"failed to parse {text} as a rational number") from None
     if cpus.denominator != 1:
         raise ValueError("value is too precise")

@@ -1,7 +1,5 @@
 """Parser for Docker's timestamps, as found in container state and log lines."""
 
-from __future__ import annotations
-
 import re
 from datetime import datetime
 

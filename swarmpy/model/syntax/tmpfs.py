@@ -1,7 +1,5 @@
 """The mount options that the Engine and the kernel accept for a tmpfs."""
 
-from __future__ import annotations
-
 import re
 
 TMPFS_OPTION = re.compile(

@@ -3,8 +3,6 @@
 The rules are imported on first use, so that a cluster without users does not load them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from swarmpy.model import commands as c

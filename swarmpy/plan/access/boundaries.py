@@ -4,8 +4,6 @@ Image names and volume names are global. A deployer could push an image, or fill
 another stack is going to use.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model import commands as c

@@ -4,8 +4,6 @@ A rule checks what a command acts on, before admission can reveal anything about
 would store are then checked as they are resolved, whichever command changes them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ A field that is set but has no rule needs the grant `privileged`, and so a new f
 listed here. Fields that the typed views do not have never reach an Engine.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping

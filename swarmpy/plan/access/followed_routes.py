@@ -1,7 +1,5 @@
 """The routes that the commits of a followed stack may have without a grant."""
 
-from __future__ import annotations
-
 from swarmpy.model.labels import routes
 from swarmpy.model.objects import Release, User
 from swarmpy.model.specs import service_view

@@ -1,7 +1,5 @@
 """Admission as the leader does it: on behalf of the caller, with the features' records, and masked."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

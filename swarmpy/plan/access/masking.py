@@ -4,8 +4,6 @@ The leader masks the messages of objects when it admits a change. Events, the au
 notifications are derived from stored objects, so they need no masking of their own.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 import re

@@ -4,8 +4,6 @@ A container's queries are answered from all of its networks. A name on a shared 
 neighbour from a service on any other of that neighbour's networks, or from a host outside the cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

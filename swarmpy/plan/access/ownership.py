@@ -4,8 +4,6 @@ A stored object belongs to the stack in its label. Volumes, image names and name
 label, so they belong to the stack with the longest name that is their prefix, unless another stack uses them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What each role may do."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from swarmpy.model.audit import Caller

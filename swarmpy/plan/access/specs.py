@@ -5,8 +5,6 @@ An admin may have given a service something for which its stack has no grant. If
 deployer may then change only how many tasks run and when, or return to an earlier spec that had it too.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any

@@ -2,8 +2,6 @@
 the values that may be credentials. API handlers read this in place of the state, so they need no filters.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 import zlib

@@ -4,8 +4,6 @@ A command is validated against the cluster state with all earlier commands of it
 either raises an error or returns changes and a Result; it leaves orchestration to the planners.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from swarmpy.model.commands import AnyCommand

@@ -5,8 +5,6 @@ service's spec takes its slot. Any other is *kept*: it is desired to shut down, 
 `orchestrator.handover` releases it.
 """
 
-from __future__ import annotations
-
 import json
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Admission for autoscaled services: the autoscaler's command, and users' updates beside it."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

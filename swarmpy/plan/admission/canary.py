@@ -1,7 +1,5 @@
 """Admission of `promote`, `abort`, `pause` and `resume`, and of the leader's decisions about canaries."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.commands import ControlUpdate, DecideCanary, Result, UpdateService

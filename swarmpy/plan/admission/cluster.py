@@ -1,7 +1,5 @@
 """Admission of cluster commands: initialization, settings and address pools."""
 
-from __future__ import annotations
-
 from ipaddress import ip_network
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Admission rules for scheduled jobs, and `service run`."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.commands import Result, RunJob

@@ -1,7 +1,5 @@
 """Admission of a service's dependencies: cycles, and conditions that cannot be met."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.errors import InvalidArgument

@@ -1,7 +1,5 @@
 """Admission of commands on secrets and configs, which differ only in their size limit."""
 
-from __future__ import annotations
-
 import hmac
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Releases the services that wait for dependencies by admitting their held specs, and reports the others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

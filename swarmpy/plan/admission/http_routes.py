@@ -1,7 +1,5 @@
 """Admission of routes and of the cluster's route settings. All checks raise ClusterError."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument

@@ -1,7 +1,5 @@
 """The names of pushed images, and the pinning of service specs to them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.model import platforms

@@ -3,8 +3,6 @@
 They are not refused, because stored specs may have them and a later version may define them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from difflib import get_close_matches
 

@@ -4,8 +4,6 @@ Unlike the rules in `runnable`, these came after services were first stored. So 
 already has is a warning, and the service can still be scaled, rolled back and repaired.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 import re
@@ -187,7 +185,7 @@ def _kernel_problems(container: ContainerSpec) -> Iterator[str]:
     if profile := container.privileges.seccomp.profile:
         try:
             json.loads(profile.decode(errors="replace")).keys()
-        except (ValueError, AttributeError, RecursionError):
+        except ValueError, AttributeError, RecursionError:
             yield "invalid seccomp profile: it must be a JSON object; pass the file's content, not its name"
 
 

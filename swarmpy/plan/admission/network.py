@@ -4,8 +4,6 @@ A network's subnets and VXLAN ID are allocated when it is created; if that fails
 Networks with local scope are managed by the Engine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """Admission of node commands: join, status updates, role changes, leave and removal."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Warnings for node updates that are admitted, but have consequences that the user may not expect."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Admission checks of placement: errors if no node could ever run a spec, and warnings if none can now."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator
 

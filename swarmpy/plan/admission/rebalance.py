@@ -1,7 +1,5 @@
 """Admission of `service rebalance`: stores each service's planned moves, and leaves its spec alone."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.commands import RebalanceServices, Result

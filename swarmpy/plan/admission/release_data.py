@@ -1,7 +1,5 @@
 """Which releases begin with a snapshot of their stack's volumes, and which cannot do without it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass

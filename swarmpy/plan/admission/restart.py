@@ -1,7 +1,5 @@
 """Admission of `service restart`: a forced update that leaves the rollback target as it is."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec.structs import replace

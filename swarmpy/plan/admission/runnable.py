@@ -5,8 +5,6 @@ reported when the task starts. Templated values (environment, hostname, mounts) 
 every new rule, which stored services may break.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ Checks the rules that depend on the cluster state: name conflicts, versions and 
 stored as the JSON that was sent, including unknown fields, plus the few fields that Docker adds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -3,8 +3,6 @@
 Both commands are idempotent.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.commands import AttachContainer, DetachContainer, Result

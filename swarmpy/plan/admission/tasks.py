@@ -4,8 +4,6 @@ An agent may only advance its own tasks, and only to states that agents own. Oth
 dropped, because reports are retransmitted and can race with newer decisions.
 """
 
-from __future__ import annotations
-
 import posixpath
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Admission of the leader's verdicts on an update's requests."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.commands import JudgeUpdate, Result

@@ -4,8 +4,6 @@ Error messages that Docker clients rely on match Docker's. Unsupported Swarm fea
 a hint; they are never silently ignored.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Warnings for service specs that are admitted, but probably do not do what the user wants."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from swarmpy.model.objects import Service

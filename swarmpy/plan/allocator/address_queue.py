@@ -4,8 +4,6 @@ If the head of a queue gets no address and its error is unchanged, the same hold
 tasks waiting on a full network therefore cost no more to plan than one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator
 from operator import attrgetter
 

@@ -6,8 +6,6 @@ non-terminal task holds it. A task's addresses never change, and a freed address
 network is reported in the status of the waiting task.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Sequence
 from heapq import heapify, heappop, heappush
 

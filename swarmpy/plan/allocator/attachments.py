@@ -1,7 +1,5 @@
 """The networks that a service and its tasks are attached to, derived from their specs."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """Address arithmetic: finding free subnets in pools and free addresses in subnets."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Iterator
 from ipaddress import ip_address, ip_network

@@ -1,7 +1,5 @@
 """Published port allocation. The routing mesh has one cluster-wide port space per protocol."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import asdict, replace

@@ -1,7 +1,5 @@
 """Cleanup of standalone containers whose node can no longer report that they detached."""
 
-from __future__ import annotations
-
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.nodes.liveness import ORPHAN_TIMEOUT
 from swarmpy.plan.types import Plan, earliest

@@ -1,7 +1,5 @@
 """Reports on autoscaling: the lines for `explain`, and the attributes of events."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 

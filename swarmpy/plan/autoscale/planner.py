@@ -4,8 +4,6 @@ Demand is the number of tasks at which the service's total usage would meet the 
 how many tasks run, so tasks that are pending or starting do not drive the count up further.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ bound. The canary fails when the best case for it is still clearly worse than th
 version (see `plan.traffic.proportions`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A canary in words, for progress, `explain`, events and the audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

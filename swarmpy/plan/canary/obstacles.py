@@ -1,7 +1,5 @@
 """The settings under which two versions of a service cannot run side by side."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The leader's decision about a canary's step: abort, go on to the next one, or wait."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

@@ -4,8 +4,6 @@ Like a held update, the candidate is kept beside the spec. Restarts, drains and 
 stable tasks without knowing of canaries. Only the replica count and the canary's own label apply at once.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.labels import canary as label

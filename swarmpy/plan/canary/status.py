@@ -1,7 +1,5 @@
 """Reading a service's canary, and recording what happens to it."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from typing import Literal

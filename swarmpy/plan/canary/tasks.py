@@ -4,8 +4,6 @@ They have slots of their own, which the other planners do not see. A canary task
 loses its node is replaced, and one that ends by itself ends the canary.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count, islice
 

@@ -10,8 +10,6 @@ A node confirms a phase once its effect is on disk. Nodes are therefore never mo
 any two of them accept each other, whichever of them restart or stay offline.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass, field
 

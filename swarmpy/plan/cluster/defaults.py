@@ -1,7 +1,5 @@
 """Applies the choices and defaults of model/labels/settings.py to the cluster object."""
 
-from __future__ import annotations
-
 import hmac
 import json
 

@@ -1,7 +1,5 @@
 """The cluster's disk threshold, log rotation and default log driver."""
 
-from __future__ import annotations
-
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.settings import ROTATION, THRESHOLD
 from swarmpy.model.lifecycle import NodeState

@@ -3,8 +3,6 @@
 Each is deleted once no task, service spec, previous spec or release references it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.kinds import CONFIG, NAME_INDEX, SECRET, Reference, template_references

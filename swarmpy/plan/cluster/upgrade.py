@@ -1,7 +1,5 @@
 """Completes an upgrade: opens this version's feature gate once every node has the version."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import NodeState, Role

@@ -4,8 +4,6 @@ Cluster time follows no step of that clock, such as when a virtual machine is re
 therefore stores the difference between the two.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.objects import Service

@@ -1,7 +1,5 @@
 """What users are told about scheduled jobs: notes for `explain`, and the changes that are logged."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 

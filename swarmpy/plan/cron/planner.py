@@ -4,8 +4,6 @@ A run's start and the next due time are written in one change to the service. A 
 handled once, whichever leader commits it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace

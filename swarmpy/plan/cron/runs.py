@@ -1,7 +1,5 @@
 """Transitions of a scheduled job's run history. Each function returns a new service."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Whether a dependency meets its condition and, if not, why a service is held."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal

@@ -3,8 +3,6 @@
 The order is a courtesy. Each wait has a deadline, and none is spent on a service that cannot start.
 """
 
-from __future__ import annotations
-
 from swarmpy.model.labels import cron, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service

@@ -4,8 +4,6 @@ A held update is kept beside the service's spec, not in it. The orchestrator, th
 tables therefore keep working from the released spec without knowing of holds.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.labels import dependencies

@@ -1,7 +1,5 @@
 """Progress of a node update: the tasks that have yet to leave the node, and their replacements."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial

@@ -3,8 +3,6 @@
 They are recorded when it begins, because a crash loop soon pushes the evidence out of the task history.
 """
 
-from __future__ import annotations
-
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, Service
 from swarmpy.plan.admission.held_services import hold_status

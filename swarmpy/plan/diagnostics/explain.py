@@ -1,7 +1,5 @@
 """Explanations of service, task and node state: what is blocking progress and what would help."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING

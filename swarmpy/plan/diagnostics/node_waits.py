@@ -1,7 +1,5 @@
 """What tasks and services wait for on a node that is up, but does not do what it was asked to."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from swarmpy.model.lifecycle import TaskState, holds_resources

@@ -1,7 +1,5 @@
 """The entry to `plan.http_routes.outages` for code that a cluster without routes runs too."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from swarmpy.model.objects import Service

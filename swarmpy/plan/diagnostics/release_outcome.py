@@ -1,7 +1,5 @@
 """Whether a release has succeeded or failed, judged by the tasks of the stack's services and its routes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Literal

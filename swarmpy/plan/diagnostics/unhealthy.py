@@ -1,7 +1,5 @@
 """What is said about the tasks that fail their health check and have been left running."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.lifecycle import TaskState

@@ -5,8 +5,6 @@ service that always answers with a server error still deploys, and any service r
 before its database does.
 """
 
-from __future__ import annotations
-
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.route_probes import ANSWER, OPTIONAL, PASS, PREFER_PASS, SUCCEED, passes

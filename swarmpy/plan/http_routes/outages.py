@@ -1,7 +1,5 @@
 """Routes that no task serves, and the one command to run about it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from swarmpy.model import status_text

@@ -4,8 +4,6 @@ A page is a file that the service's containers get from a config or from the pro
 release, returns with a rollback, and needs no permission of its own.
 """
 
-from __future__ import annotations
-
 from swarmpy.model import bundles, project_mounts
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.specs import ContainerSpec, ServiceSpec

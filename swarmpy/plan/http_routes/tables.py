@@ -1,7 +1,5 @@
 """The routes' part of the ingress network's table, which the leader sends to every node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache
 

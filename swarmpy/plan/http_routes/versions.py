@@ -1,7 +1,5 @@
 """The versions of a routed service's tasks, by which proxies give a page the assets of its own version."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ swarmpy does not see which services a task calls. It has declarations, which are
 traffic or excuse errors, but never holds a request or rolls anything back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from swarmpy.model.conditions import ENGINE_FIREWALL, printable

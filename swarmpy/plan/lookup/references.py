@@ -4,11 +4,8 @@ Matching is case-sensitive, although no two names differ only by case. Nodes can
 after a leave and a join: the name then means the live node, or the dead one when it is to be removed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.kinds import NAME_INDEX, NETWORK, NODE, SERVICE, TASK, Kind
@@ -16,10 +13,8 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Object, Service, Task
 from swarmpy.state.cluster_state import ClusterState
 
-O = TypeVar("O", bound=Object)  # noqa: E741  O for object
 
-
-def find(kind: Kind[O], state: ClusterState, reference: str) -> O:
+def find[O: Object](kind: Kind[O], state: ClusterState, reference: str) -> O:
     """Resolve a reference to an object of `kind`. Raises NotFound or InvalidArgument."""
     matches = _narrow(_match_exact(kind, state, reference), max) or _match_prefix(kind, state, reference)
     return _require_unique(kind.name, reference, matches)
@@ -62,7 +57,7 @@ def find_any(state: ClusterState, reference: str) -> Service | Task | Node:
     return matches[0]
 
 
-def _match_exact(kind: Kind[O], state: ClusterState, reference: str) -> list[O]:
+def _match_exact[O: Object](kind: Kind[O], state: ClusterState, reference: str) -> list[O]:
     """Return the object with that ID, or else those with that name. Nodes can share a hostname."""
     table = state.table(kind)
     if (item := table.get(reference)) is not None and not kind.removed(item):
@@ -71,12 +66,12 @@ def _match_exact(kind: Kind[O], state: ClusterState, reference: str) -> list[O]:
     return [candidate for candidate in candidates if reference and kind.name_of(candidate) == reference]
 
 
-def _match_prefix(kind: Kind[O], state: ClusterState, reference: str) -> list[O]:
+def _match_prefix[O: Object](kind: Kind[O], state: ClusterState, reference: str) -> list[O]:
     matches = (item for item in state.table(kind) if reference and item.id.startswith(reference))
     return [match for match in matches if state.is_listed(kind, match)]
 
 
-def _narrow(matches: list[O], pick: Callable[[Iterable[int]], int]) -> list[O]:
+def _narrow[O: Object](matches: list[O], pick: Callable[[Iterable[int]], int]) -> list[O]:
     """Keep the matches with the highest (`max`) or lowest (`min`) liveness."""
     wanted = pick(map(_liveness, matches)) if matches else 0
     return [match for match in matches if _liveness(match) == wanted]
@@ -99,7 +94,7 @@ def _node_choices(matches: Sequence[Object]) -> str:
     return f": use one of the node IDs {', '.join(choices)}" if choices else ""
 
 
-def _require_unique(kind: str, reference: str, matches: Sequence[O]) -> O:
+def _require_unique[O: Object](kind: str, reference: str, matches: Sequence[O]) -> O:
     if not matches:
         raise NotFound(f"{kind} {reference} not found")
     if len(matches) > 1:

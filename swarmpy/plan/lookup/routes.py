@@ -1,7 +1,5 @@
 """The routes that the cluster serves, derived from the services' labels."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple
 

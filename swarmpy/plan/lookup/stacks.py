@@ -1,7 +1,5 @@
 """The objects of a stack, which are those with its label."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.model.kinds import Kind

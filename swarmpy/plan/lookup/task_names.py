@@ -1,7 +1,5 @@
 """Names of tasks for messages."""
 
-from __future__ import annotations
-
 from swarmpy.model.objects import Task
 from swarmpy.state.cluster_state import ClusterState
 

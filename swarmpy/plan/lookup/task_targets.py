@@ -1,7 +1,5 @@
 """Chooses the task that exec, cp or port-forward reaches, from a user's reference."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from swarmpy.model.errors import InvalidArgument, NotFound, Unavailable

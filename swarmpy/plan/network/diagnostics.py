@@ -3,8 +3,6 @@
 Selects the overlay probe targets and produces findings, each with a node, network, problem and hint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property

@@ -8,8 +8,6 @@ requests, so those are awaited for longer.
 A service's last task behind a route first stays in load balancing for the requests that precede the hold.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

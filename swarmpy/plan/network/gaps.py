@@ -4,8 +4,6 @@ A gap is derived from the tasks, so it is the same whichever planner replaces th
 running when its replacement is created is asked for its listeners. A crash or a lost node is thus no gap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Admission, `explain` and `net doctor` all describe them with these functions. A 
 in version 0.1.0, has no conflicts and may have any address.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 

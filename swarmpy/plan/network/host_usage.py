@@ -4,8 +4,6 @@ Agents apply it so that equal facts give equal reports. Managers apply it again,
 and end up in the Raft log and in messages to users.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from ipaddress import ip_network
 from itertools import islice

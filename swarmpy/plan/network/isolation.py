@@ -1,7 +1,5 @@
 """The setting that isolates the ingress network: only nodes open connections on it, and it has no names."""
 
-from __future__ import annotations
-
 from swarmpy.model.labels.settings import ISOLATION
 from swarmpy.state.cluster_state import ClusterState
 

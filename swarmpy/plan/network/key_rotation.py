@@ -10,8 +10,6 @@ state does reveal all future keys, but it also contains the cluster CA. A CA rot
 seed, after which the three keys from the old seed are rotated out in minutes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 

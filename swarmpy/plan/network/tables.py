@@ -3,8 +3,6 @@
 Also determines which tasks receive traffic and which nodes need which table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from swarmpy.gotemplate.errors import TemplateError

@@ -4,8 +4,6 @@ A task listens on the ports of the spec it was created from. Old and new tasks r
 update is in progress or paused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarmpy.model.objects import AllocatedPort

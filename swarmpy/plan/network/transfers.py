@@ -1,7 +1,5 @@
 """Whether a replaced task may keep running for its uploads and downloads, which must delay nothing else."""
 
-from __future__ import annotations
-
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.network.tables import serving_tasks

@@ -1,7 +1,5 @@
 """Decisions and messages about a node identity that two machines claim, as after cloning a VM."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from msgspec.structs import replace

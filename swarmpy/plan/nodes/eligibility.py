@@ -1,7 +1,5 @@
 """Which nodes should have a task of a global service."""
 
-from __future__ import annotations
-
 from swarmpy.model.lifecycle import Availability
 from swarmpy.model.objects import Node, Service
 from swarmpy.plan import constraints

@@ -1,7 +1,5 @@
 """Failure detection timeouts: when an unresponsive node is marked down and its tasks are orphaned."""
 
-from __future__ import annotations
-
 import msgspec
 
 from swarmpy.model.lifecycle import NodeState

@@ -1,7 +1,5 @@
 """Sick nodes: they send heartbeats, but report a problem with their disk or Engine."""
 
-from __future__ import annotations
-
 from swarmpy.model.conditions import printable
 from swarmpy.model.limits import SICK_NODE_TIMEOUT
 from swarmpy.model.objects import Node

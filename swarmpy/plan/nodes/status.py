@@ -1,7 +1,5 @@
 """Node predicates shared by the planners: reachability and availability."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from swarmpy.model.labels import reboot

@@ -1,7 +1,5 @@
 """A service's autoscaling policy: what its percentages refer to, and who sets the replica count."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal

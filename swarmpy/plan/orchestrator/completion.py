@@ -6,8 +6,6 @@ within its first minute (agent/tasks/completion.py). Once any task has listened 
 a server or a worker, and is always restarted. Each task inherits that from those before it.
 """
 
-from __future__ import annotations
-
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.completion import LABEL, WINDOW
 from swarmpy.model.lifecycle import TaskState

@@ -1,7 +1,5 @@
 """How long connection draining may delay the stop of a task, and with it the start of its replacement."""
 
-from __future__ import annotations
-
 ACK_TIMEOUT = 10.0
 """Seconds to wait for acknowledgements. Slow nodes have been measured at up to 3 s."""
 DEFAULT_DRAIN_DELAY = 1.0

@@ -9,8 +9,6 @@ are checked once a second, which makes the wake-up time independent of what late
 the new tasks.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ addresses, ports and reservations until it has stopped, and then becomes rejecte
 are handled by the rolling update instead, and global services by their mode.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import MESSAGE_ENFORCED, Availability, TaskState, holds_resources

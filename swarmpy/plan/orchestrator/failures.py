@@ -3,8 +3,6 @@
 Everything derives from the retained task history. The reaper trims it, so a count may be a lower bound.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A kept task is released once its replacement runs. If the two must not run toget
 replacement's container has been created, and the replacement starts when it has stopped.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.labels.devices import NOTHING, request_of

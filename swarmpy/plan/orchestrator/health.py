@@ -12,8 +12,6 @@ To stop a task, the leader lets its node do what Swarm's always does. The task t
 policy applies. To replace one, it evicts it, and the drainer follows the service's update order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Marks unresponsive nodes down, and orphans the tasks of nodes that stay down or were removed."""
 
-from __future__ import annotations
-
 import msgspec
 
 from swarmpy.model.lifecycle import MESSAGE_DOWN, NodeState, TaskState, holds_resources

@@ -4,8 +4,6 @@ A replacement carries the time at which its move began in a task label, and pass
 The move's timeout therefore survives a leader change and does not depend on the task history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ A failed release may crash or answer with errors for days. It changes nothing he
 the task that passed before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from swarmpy.model.lifecycle import TaskState

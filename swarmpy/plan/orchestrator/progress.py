@@ -1,7 +1,5 @@
 """Service progress counts, and the single definition of convergence."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import TaskState

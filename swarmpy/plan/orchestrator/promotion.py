@@ -4,8 +4,6 @@ A replacement starts once its delay has elapsed and the slot's other tasks have 
 tasks do not overlap in a restart or a stop-first update.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

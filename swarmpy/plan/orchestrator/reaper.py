@@ -1,7 +1,5 @@
 """Task reaper: enforces the task history limit and deletes tasks marked for removal."""
 
-from __future__ import annotations
-
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import RUN_ENDED, Service, Task
 from swarmpy.plan.orchestrator.modes.registry import mode_of

@@ -3,8 +3,6 @@
 Running tasks that can be moved gracefully are left to `drainer`.
 """
 
-from __future__ import annotations
-
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.plan import pause

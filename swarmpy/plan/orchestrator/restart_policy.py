@@ -4,8 +4,6 @@ Decisions derive from the slot's retained history (the reaper keeps MaxAttempts 
 same after a leader change.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from swarmpy.model.lifecycle import SELF_TERMINATED, TaskState

@@ -9,8 +9,6 @@ came in the meantime then replaces it like any other task.
 A replacement takes its place as soon as it has a node, or, if the service depends on the task, once it runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from msgspec.structs import replace

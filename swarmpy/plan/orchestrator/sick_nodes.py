@@ -1,7 +1,5 @@
 """Tasks on sick nodes: those that have not started go elsewhere, and updates spare those that cannot."""
 
-from __future__ import annotations
-
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.plan import pause

@@ -1,9 +1,6 @@
 """Per-service index of slots by status, maintained incrementally from task changes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Set
-from typing import TypeVar
 
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.limits import MAX_REPLICAS
@@ -15,8 +12,6 @@ from swarmpy.plan.orchestrator.slots import Slot, SlotKey, build_slot
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
 from swarmpy.plan.scheduler.placement import FAILURE_STATES
 from swarmpy.plan.types import TaskChange, TaskChanges
-
-P = TypeVar("P")
 
 
 class SlotLocations:
@@ -287,7 +282,7 @@ def _sole_node(slot: Slot | None) -> str:
     return live[0].node_id if len(live) == 1 else ""
 
 
-def set_membership(members: set[P], item: P, is_member: bool) -> None:
+def set_membership[P](members: set[P], item: P, is_member: bool) -> None:
     """Add `item` to `members` or remove it, according to `is_member`."""
     if is_member:
         members.add(item)

@@ -4,8 +4,6 @@ A slot is identified by a number for replicated services and by a node for globa
 history, of which at most one should be running.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from functools import lru_cache

@@ -4,8 +4,6 @@ It gets no traffic meanwhile (see `plan.network.tables.serving_tasks`), except f
 pages. If the replacement fails, the old task serves again at once, and a rollback has nothing to start.
 """
 
-from __future__ import annotations
-
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND, UpdateConfig

@@ -3,8 +3,6 @@
 The old task may hold the last place under the replica limit, a host-mode port, or reserved resources.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import TaskState

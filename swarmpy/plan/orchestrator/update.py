@@ -3,8 +3,6 @@
 Update progress is derived entirely from the tasks (see `update_index`).
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import islice
 

@@ -4,8 +4,6 @@ Unlike in Swarm, a service that has a route or is behind one rolls back by defau
 have migrated its data.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model import databases

@@ -4,8 +4,6 @@ A slot is *dirty* while its task has an older template. It is *in flight* from t
 task until one runs (and for the update delay after that), and then *done*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from math import inf

@@ -7,8 +7,6 @@ it is prepared, the real task takes its place. If it is rejected, the slot has f
 running, as in a start-first update.
 """
 
-from __future__ import annotations
-
 from functools import cached_property, lru_cache
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Moves a task across a broken overlay path when its site works on neither side; see `sides`."""
 
-from __future__ import annotations
-
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.specs import SECOND

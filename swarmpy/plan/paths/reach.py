@@ -1,7 +1,5 @@
 """Which services each replica cannot use while overlay paths are broken."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence, Set
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A site is a routed or published service with all that it needs. Its fixed servic
 determine the side. If they are on opposite sides, only the declared ones count.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Both ends of a broken path see the same fault, so only a comparison shows which 
 loses traffic only if it reports a fault itself, and only to one that does better.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 

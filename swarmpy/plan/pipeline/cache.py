@@ -12,8 +12,6 @@ that step only. Draft changes also mark objects dirty, for later steps and for t
 they are committed. Discarding the cache must never change a plan, only its cost.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Generator, Iterable, Iterator
 from itertools import groupby
@@ -95,7 +93,7 @@ class PlannerCache:
 
     # ---- plan lifecycle
 
-    def prepare(self, state: ClusterState) -> Generator[None, None, None]:
+    def prepare(self, state: ClusterState) -> Generator[None]:
         """Index `state`, yielding every few milliseconds."""
         yield from self.sync(state)
         yield from self.node_set.prepare(state)

@@ -6,8 +6,6 @@ reschedules a down node's tasks. Tasks for new slots are visible only to the all
 makes the same decisions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass
 
@@ -381,7 +379,7 @@ class Planner:
         self._cache = PlannerCache()
         self._limit = limit
 
-    def prepare(self, state: ClusterState) -> Generator[None, None, None]:
+    def prepare(self, state: ClusterState) -> Generator[None]:
         """Warm the cache before the first plan, yielding periodically so that indexing 100,000 tasks does not
         block a new leader. `state` need not be the state that is planned next.
         """

@@ -1,7 +1,5 @@
 """Work queues and timers for the steps of the reconciliation pipeline."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Set
 from heapq import heappop, heappush
 

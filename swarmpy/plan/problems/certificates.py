@@ -1,7 +1,5 @@
 """Certificates of nodes and of the root CA that are about to expire."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import lru_cache

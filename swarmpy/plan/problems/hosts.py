@@ -1,7 +1,5 @@
 """Findings from what the nodes say about their hosts: clock skew, and their own `swarmpy doctor`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from statistics import median_low

@@ -1,7 +1,5 @@
 """Whether the nodes that would take over tasks have the memory that those use now. Sizes are in bytes."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

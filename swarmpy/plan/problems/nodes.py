@@ -1,7 +1,5 @@
 """The status of nodes, and the problems of nodes and of the quorum."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Set
 
 from swarmpy.model import conditions

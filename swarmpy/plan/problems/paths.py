@@ -1,7 +1,5 @@
 """The problems of broken overlay paths. One faulty node makes one problem, however many nodes report it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """The note that an operator has paused repairs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 

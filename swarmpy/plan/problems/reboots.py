@@ -1,7 +1,5 @@
 """The problem of a node that `swarmpy node reboot` has taken out of service and not returned."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model import kinds

@@ -1,7 +1,5 @@
 """The registry of problems. docs/design/problems.md explains how to add one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarmpy.plan.problem_types import SEVERITIES, Facts, Problem, Source

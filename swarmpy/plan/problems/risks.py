@@ -1,7 +1,5 @@
 """Risks: what works now but may not last. They are derived only on request, so they may be costly."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

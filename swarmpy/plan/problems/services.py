@@ -1,7 +1,5 @@
 """The status of services, and the problems of services, scheduled jobs and releases."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from operator import is_
@@ -225,7 +223,7 @@ class StatusCache:
         for key, service in state.services.rows.items():
             reads_nodes = service.view.is_global or key in on_lost_nodes
             sources = (service, state.task_map_of(key), state.nodes if reads_nodes else None)
-            if key in self._sources and all(map(is_, sources, self._sources[key])):
+            if key in self._sources and all(map(is_, sources, self._sources[key], strict=False)):
                 continue
             health = assess(now, state, service)
             self.statuses[key] = health.status

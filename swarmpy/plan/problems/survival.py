@@ -1,7 +1,5 @@
 """What the loss of nodes would leave down. The leader's own planners decide that, on a draft of the state."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator, Sequence
 from dataclasses import dataclass
 

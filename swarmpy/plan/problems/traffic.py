@@ -1,7 +1,5 @@
 """The problem of an update whose errors rose when it could no longer fail."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.objects import Service

@@ -1,7 +1,5 @@
 """Problems with data that is in no named volume."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

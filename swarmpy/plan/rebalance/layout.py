@@ -5,8 +5,6 @@ preferences and then for nodes, and compared in that order. This function is M-c
 move until none helps reaches the optimum, and does so with the fewest moves.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

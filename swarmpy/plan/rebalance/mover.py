@@ -4,8 +4,6 @@ Each replacement is created for its planned node, and the drainer stops the old 
 drain, a rebalance is optional: it ends at the first problem, and never stops a task that has no successor.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState, holds_resources

@@ -1,7 +1,5 @@
 """The lines about rebalancing in `explain`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 

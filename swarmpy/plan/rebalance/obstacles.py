@@ -1,7 +1,5 @@
 """Why a rebalance leaves a service or a task where it is. Each function returns the reason, or ""."""
 
-from __future__ import annotations
-
 from swarmpy.model.labels.devices import Request, request_of
 from swarmpy.model.labels.rebalance import SKIP_LABEL
 from swarmpy.model.lifecycle import TaskState

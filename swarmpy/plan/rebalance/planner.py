@@ -1,7 +1,5 @@
 """The rebalance plan: which tasks move to which nodes and in what order, and what stays and why."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The progress of a rebalance. While it runs, this is derived from the tasks and not stored."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import TaskState

@@ -1,7 +1,5 @@
 """What a stack's releases may have done to its data, and the command that takes that back."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from swarmpy.model.labels import cron

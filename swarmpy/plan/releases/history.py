@@ -1,7 +1,5 @@
 """Queries on the release history."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Names what a change of routes takes from a site's protection. No text has an address, user or hash."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Iterator, Sequence
 

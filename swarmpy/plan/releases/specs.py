@@ -4,8 +4,6 @@ A kept spec names its networks, so that it still applies after one is recreated.
 without a release: the restart counter, and the replica count of an autoscaled service.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import zlib

@@ -1,7 +1,5 @@
 """Warnings for a service that returns to a spec which its stack's history does not show to work."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.objects import Release, ReleaseSpec, Service

@@ -1,7 +1,5 @@
 """Capacity estimates: how many more tasks of one kind the nodes can take, without placing any."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 The scheduler stops at the first failing filter; this module reports all of them.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from swarmpy.model.lifecycle import Availability, NodeState, Role, holds_resources
@@ -66,7 +64,7 @@ def evaluate_nodes(state: ClusterState, task: Task) -> list[NodeVerdict]:
         )
         for node in nodes
     ]
-    noted = map(_with_last_resort_note, nodes, results)
+    noted = map(_with_last_resort_note, nodes, results, strict=False)
     return sorted(noted, key=lambda item: (item.node, item.node_id))
 
 

@@ -3,8 +3,6 @@
 The filters, their order and their messages follow SwarmKit, because users see the messages on pending tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import lru_cache

@@ -6,8 +6,6 @@ intersection is one operation. Scheduling a task therefore costs little more on 
 small one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """Pending tasks, grouped by identical scheduling requirements and maintained incrementally."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import groupby
 from operator import attrgetter

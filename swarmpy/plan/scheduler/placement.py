@@ -1,9 +1,7 @@
 """The scheduling loop: assigns pending tasks to nodes, or records why no node fits."""
 
-from __future__ import annotations
-
 from collections import Counter
-from collections.abc import Callable, Generator, Iterator, Set
+from collections.abc import Callable, Generator, Hashable, Iterator, Set
 from heapq import nsmallest
 from itertools import islice, takewhile
 from operator import attrgetter
@@ -33,7 +31,7 @@ from swarmpy.plan.scheduler.pending import (
     group_key,
     pending_reason,
 )
-from swarmpy.plan.scheduler.queue import K, PriorityQueue
+from swarmpy.plan.scheduler.queue import PriorityQueue
 from swarmpy.plan.scheduler.ranking import NodeRanker
 from swarmpy.plan.scheduler.volumes import Choice, VolumePlacement
 from swarmpy.plan.types import EMPTY_PLAN, Plan, run_to_completion
@@ -120,7 +118,9 @@ class SchedulingPass:
         )
         self._waiting = node_set.pending.with_volumes.waiting
 
-    def process(self, queue: PriorityQueue[K], handle: Callable[[K], list[Put]]) -> Iterator[None]:
+    def process[K: Hashable](
+        self, queue: PriorityQueue[K], handle: Callable[[K], list[Put]]
+    ) -> Iterator[None]:
         """Call `handle` on the queued items, yielding periodically, until the change limit is reached."""
         if not self._budget:
             return

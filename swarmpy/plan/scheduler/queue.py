@@ -1,18 +1,13 @@
 """Priority queues for the scheduler. Items that one plan does not reach stay queued at no cost."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator, Set
 from heapq import heappop, heappush
-from typing import Generic, TypeVar
-
-K = TypeVar("K", bound=Hashable)
 
 YIELD_EVERY = 1000
 """Items pushed onto the heap between yields."""
 
 
-class PriorityQueue(Generic[K]):
+class PriorityQueue[K: Hashable]:
     """A set of keys ordered by ascending `priority`, then by key. Priorities are computed lazily in `sort`,
     so insertion costs the same as for a set.
     """
@@ -63,7 +58,7 @@ class PriorityQueue(Generic[K]):
                 yield key
 
 
-class SchedulingQueues(Generic[K]):
+class SchedulingQueues[K: Hashable]:
     """The scheduler's two queues. A pending item that is in neither fits no node and has a current reason."""
 
     __slots__ = ("unexplained", "untried")

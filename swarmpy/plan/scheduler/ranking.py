@@ -5,8 +5,6 @@ fewest active tasks of the service, fewest tasks in total, and a fixed pseudo-ra
 first balance the branches of the label tree. Reservations filter nodes but do not affect rank.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import heapify, heappop, heapreplace
 

@@ -1,7 +1,5 @@
 """The pending tasks that may have data, each queued again only when something it depends on changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarmpy.model.objects import Task, Volume

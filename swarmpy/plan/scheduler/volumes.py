@@ -4,8 +4,6 @@ A task that does not get its node is left with a decision that further assignmen
 again changes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import cached_property

@@ -4,8 +4,6 @@ A share that is looked at after every sample gets a confidence sequence (Robbins
 interval that holds the true value at all looks together, so looking again does not add to the false alarms.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ It is the canary's test, with one addition. Both versions of a canary see the sa
 but the time before an update did not. So errors must also go on after their first seconds.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ figures where the last one left them. The cluster state has only a `TrafficCheck
 completing without a verdict. A service that has had no requests gets none, and so waits for nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 The name of an image's volume is known only once a task has run on it, which may be after they were created.
 """
 
-from __future__ import annotations
-
 from swarmpy.model.labels.volumes import FROM_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task

@@ -2,8 +2,6 @@
 chosen among them or asked for separate copies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import combinations

@@ -3,8 +3,6 @@
 Their tasks are replaced as those of a held volume are, and the scheduler keeps the new ones pending.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

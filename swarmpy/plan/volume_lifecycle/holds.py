@@ -3,8 +3,6 @@
 The scheduler keeps the replacements pending for as long as the hold exists.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import TaskState

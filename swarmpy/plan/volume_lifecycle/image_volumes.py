@@ -1,7 +1,5 @@
 """Warnings about data in volumes that only an image declares (`VOLUME`), whether it is kept or not."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterable
 

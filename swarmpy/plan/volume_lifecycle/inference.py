@@ -5,8 +5,6 @@ that send a whole spec. Admission infers what depends on a service being new. Th
 current, because it also depends on other services and on where the data is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Preconditions of volume moves: what must move together, and where its users can run."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Messages about volumes that tasks have left behind, or are about to."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from swarmpy.model.errors import FailedPrecondition

@@ -5,8 +5,6 @@ Each task is recorded once and then marked, so that task history cannot undo a m
 a version without these records started are unmarked, so they are recorded after the upgrade.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from difflib import get_close_matches
 from heapq import nsmallest

@@ -5,8 +5,6 @@ This only records the moves; manager/volumes/mover.py carries them out. A drain 
 its volume has a move.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 A name can appear once for each node: as the volumes of replicas or of a global service, or as old copies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 
 from msgspec.structs import replace

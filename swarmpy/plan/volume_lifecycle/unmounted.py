@@ -1,7 +1,5 @@
 """Warnings about databases that are in no mount, and so are lost with each task's container."""
 
-from __future__ import annotations
-
 import posixpath
 import shlex
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ A volume is single-writer if it is node-local, mounted read-write, belongs to on
 that service's shared volumes. It stays so for that replica when the service is scaled up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache

@@ -3,8 +3,6 @@
 Only a task's copy of the template has them, so the service's spec stays as it was sent.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 import re

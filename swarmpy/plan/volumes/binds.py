@@ -4,8 +4,6 @@ The rules are those of `stack deploy`, which can also create a source or refuse 
 last ran. One that has never run joins a service of its stack, or else goes where the source is not empty.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ These are the anonymous volumes and those that only an image declares. No spec h
 added to each task's copy of the template. The task then runs where they are, as with any other's volume.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What updates wait for while a checkpoint is taken or put back, and what users are told about it."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from swarmpy.model.lifecycle import TaskState

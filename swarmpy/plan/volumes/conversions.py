@@ -5,8 +5,6 @@ The waits of commands, releases and dependent services all ask here. A volume wi
 because its first task waits for the copies.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from swarmpy.model.labels.replication import declared_sizes

@@ -1,7 +1,5 @@
 """The copies of a volume that nodes keep after a slot has gone elsewhere, and what replacing one loses."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from swarmpy.model.objects import Volume, VolumeUser

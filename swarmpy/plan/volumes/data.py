@@ -9,8 +9,6 @@ among the properties of `Storage`:
 - `is_reused`: the slot's next task writes to the same files, so the two must not overlap unasked.
 """
 
-from __future__ import annotations
-
 import posixpath
 from dataclasses import dataclass
 from functools import lru_cache

@@ -4,8 +4,6 @@ A new volume gets no copy on a node that is known not to. One that has been in s
 is eligible, because such a copy still outlives the other node.
 """
 
-from __future__ import annotations
-
 import enum
 
 from swarmpy.model.drbd import SAFE_FILE_SYSTEMS

@@ -1,7 +1,5 @@
 """The volumes that a stack declares `external`. A new mount of one that no node has is refused."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Collection, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Which node has a slot's data: its own volumes, those it shares, or those it takes over."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ successors have a mount of it in their copy of the template, so everything else 
 The same goes for the anonymous volumes of a task that started before its affinity gave them names.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Where a volume's data was before, and until when an old copy was the current one."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.objects import Volume

@@ -4,8 +4,6 @@ The node checks for them just before it creates a container, and rejects the tas
 the volume is missing, and later tasks wait without a node, so that it can be imported or restored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The named volumes that a task mounts, and whether their data is local to a node."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache

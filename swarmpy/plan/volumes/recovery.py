@@ -1,7 +1,5 @@
 """The advice for a volume whose node is lost: the snapshot and copies that are left, newest first."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime

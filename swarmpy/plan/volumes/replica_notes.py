@@ -1,7 +1,5 @@
 """Replicated volumes in words: for `volume ls`, `explain`, warnings and the waits of tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.labels.replication import format_size

@@ -4,8 +4,6 @@ To them, such a volume is a local one on the node of its primary copy, and its `
 protocol that chooses the primary is in features/replication.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

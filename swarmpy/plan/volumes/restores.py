@@ -3,8 +3,6 @@
 A restore is part of the record of the copy whose place it takes, usually one on a lost node.
 """
 
-from __future__ import annotations
-
 from swarmpy.model.objects import Task, Volume, VolumeRestore
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.lineage import predecessors

@@ -1,7 +1,5 @@
 """What the recorded snapshots say of volumes. The advice for a lost volume depends on it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 
 from msgspec.structs import replace

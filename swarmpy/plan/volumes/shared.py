@@ -4,8 +4,6 @@ A volume is shared while any service has it in `Service.shared_volumes`, which
 plan/volume_lifecycle/inference.py maintains. The other services that mount it follow it to its node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from swarmpy.model.labels.volumes import LABEL, NONE, PREFERRED

@@ -1,7 +1,5 @@
 """Services that share node-local volumes, and so belong on one node before any has data there."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.objects import Service, Task

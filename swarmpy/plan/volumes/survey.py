@@ -5,8 +5,6 @@ of a node that joined again under a new ID, or what happened after the backup th
 that, nodes keep a `Mark` beside each volume that a task writes to, and the marks are replayed in time order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

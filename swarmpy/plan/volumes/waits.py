@@ -1,7 +1,5 @@
 """What a task can wait for because of its volumes, and the commands that end each wait."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

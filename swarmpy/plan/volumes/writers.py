@@ -1,7 +1,5 @@
 """Waits for a slot's previous task, where no record of a node-local volume keeps its successor back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.labels.volumes import LABEL, NONE

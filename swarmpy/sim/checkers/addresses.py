@@ -4,8 +4,6 @@ An assigned task keeps its addresses, and a task may wait for an address only wh
 Uniqueness of addresses, subnets and ports is covered by `state.invariants`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from swarmpy.model.lifecycle import TERMINAL, TaskState

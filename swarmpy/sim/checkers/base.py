@@ -4,8 +4,6 @@ The scenario calls its checkers in a fixed order, and the first violation ends t
 are checked after every event loop callback instead, in both scenarios (raft.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 

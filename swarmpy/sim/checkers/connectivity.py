@@ -4,8 +4,6 @@ A service with a ready backend must be reachable: the load balancer in the clien
 backend, and a frame must reach a running container over the simulated overlay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.adapters.overlay.naming import namespace_name

@@ -6,8 +6,6 @@ order; an installed snapshot is reported as its difference from the previous sta
 Raft member ID starts a new stream.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Iterator

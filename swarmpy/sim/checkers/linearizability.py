@@ -5,8 +5,6 @@ but needs the log index at which each operation took effect. `is_linearizable` n
 instead (Wing and Gong 1993, with the memoization of Lowe 2017).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Membership invariants: certificates, roles, Raft members and revocation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ Covers stale backends, acknowledged drains and duplicate container addresses. A 
 it and its path to the leader have been healthy for a while, because a partitioned node cannot be up to date.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Data plane convergence checks: each node's tables and kernel match the leader's state, with no leaks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.network.tables import NetworkTable

@@ -4,8 +4,6 @@ The checks are independent of the state machine. Names in brackets are the prope
 Ongaro's thesis (2014).
 """
 
-from __future__ import annotations
-
 import hashlib
 from operator import attrgetter
 from typing import Any

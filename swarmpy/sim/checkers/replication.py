@@ -4,8 +4,6 @@ A database appends numbered rows, one at a time. A row counts as confirmed when 
 container still runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable

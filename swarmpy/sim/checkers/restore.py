@@ -3,8 +3,6 @@
 They are judged from the Engines and kernels alone, because the restored state is what may be wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

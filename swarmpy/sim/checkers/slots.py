@@ -10,8 +10,6 @@ starts on any Engine. The exceptions are:
 - `overdue`: the task took longer to stop than `plan.orchestrator.promotion` waits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState

@@ -3,8 +3,6 @@
 The files on the machines' disks decide, not the cluster's records of them.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

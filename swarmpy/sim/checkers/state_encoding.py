@@ -1,7 +1,5 @@
 """Incremental encoding of a manager's successive cluster states, for comparison across managers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.state.cluster_state import ClusterState

@@ -1,7 +1,5 @@
 """Task and node invariants: state transitions, placement, convergence and running containers."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 

@@ -4,8 +4,6 @@ An update's outcome is determined by the first task that it creates in each slot
 exited on its own within the monitor period. Power loss and node loss do not count as failures.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 

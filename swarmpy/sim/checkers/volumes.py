@@ -4,8 +4,6 @@ A database appends a byte to its mount for each row. It acknowledges rows once t
 running, because no client reaches it before that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 Calls go through the load balancers that the agents have programmed, and take no time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,15 +1,11 @@
 """Calls into a simulated daemon or kernel, which take time and can hang."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, SimLoop
-
-T = TypeVar("T")
 
 
 class Hangable:
@@ -44,7 +40,7 @@ class KernelSubsystem(Hangable):
         self.latency = latency
         self._error_type = error_type
 
-    async def request(self, action: Callable[[], T]) -> T:
+    async def request[T](self, action: Callable[[], T]) -> T:
         """Run `action`, even if the caller dies in the meantime. Passes on its `error_type` exceptions."""
         future: asyncio.Future[T] = self.loop.create_future()
         self._schedule(self._execute, action, future)
@@ -54,7 +50,7 @@ class KernelSubsystem(Hangable):
         delay = self.rng.uniform(*self.latency) / 2
         self.loop.call_at(self.loop.now + delay, action, *args, context=SIMULATOR_CONTEXT)
 
-    def _execute(self, action: Callable[[], T], future: asyncio.Future[T]) -> None:
+    def _execute[T](self, action: Callable[[], T], future: asyncio.Future[T]) -> None:
         if self.hanging:
             self._blocked_calls.append(lambda: self._execute(action, future))
             return

@@ -1,7 +1,5 @@
 """Simulated RPC channel: ordered delivery, credit-based flow control, close, reset and timeout."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

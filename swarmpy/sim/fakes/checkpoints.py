@@ -1,7 +1,5 @@
 """Simulated ports of checkpoints. Every operation takes time, so that a crash can come between any two."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass

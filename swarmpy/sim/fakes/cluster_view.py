@@ -1,7 +1,5 @@
 """The view of a simulated cluster that checkers, workloads and faults use instead of the scenario class."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from swarmpy.ports import ControlPlane, ReplicatedLog

@@ -1,7 +1,5 @@
 """Simulated containers, whose behavior is determined by their image name."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """A node's dependencies, implemented on a `SimMachine`, and deterministic PKI."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
@@ -330,7 +328,7 @@ class SimDependencies:
 
 
 @contextmanager
-def deterministic_pki(seed: str) -> Generator[None, None, None]:
+def deterministic_pki(seed: str) -> Generator[None]:
     """Derive keys, serial numbers and signatures from `seed`, and skip TLS contexts, within the block.
 
     OpenSSL uses its own randomness, which no port controls. The simulated transport reads certificates but

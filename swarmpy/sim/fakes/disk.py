@@ -5,8 +5,6 @@ The model is the weakest that POSIX allows: data is durable after `sync` of its 
 written data. Directories are durable once created.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os
@@ -14,12 +12,10 @@ import random
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from swarmpy.sim.runtime.loop import Process
 from swarmpy.sim.runtime.trace import Trace
-
-T = TypeVar("T")
 
 SECTOR_SIZE = 512
 """Size in bytes of an atomic device write."""
@@ -333,7 +329,7 @@ class SimDisk:
         parts = directory.strip("/").split("/")
         self._storage.directories |= {"/".join(parts[: end + 1]) for end in range(len(parts))}
 
-    async def run_blocking(self, job: Callable[[], T]) -> T:
+    async def run_blocking[T](self, job: Callable[[], T]) -> T:
         """Run `job` in submission order, with simulated latency before and after.
 
         As in a thread, a job that has started completes even if its caller is cancelled.

@@ -1,7 +1,5 @@
 """A DNS provider in memory, whose requests can be refused, lose their reply or take effect late."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -4,14 +4,12 @@ Requests and responses are delayed, and a request is executed even if its client
 container's image determines what it does (see `Behaviour`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random
 from collections.abc import Callable, Coroutine, Mapping
 from hashlib import sha256
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from swarmpy.ports import EngineError, EngineEvent, EngineUnavailableError, NameConflictError
 from swarmpy.sim.fakes.calls import Hangable, resolve
@@ -19,8 +17,6 @@ from swarmpy.sim.fakes.containers import Application, Behaviour, Container, host
 from swarmpy.sim.runtime.clock import SimClock
 from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, SimLoop
 from swarmpy.sim.runtime.trace import Trace
-
-T = TypeVar("T")
 
 
 class ContainerNetworking(Protocol):
@@ -90,7 +86,7 @@ class Dockerd(Hangable):
 
     # ------------------------------------------------------------ requests
 
-    async def request(self, action: Callable[[], T], low: float = 0.0, high: float = 0.0) -> T:
+    async def request[T](self, action: Callable[[], T], low: float = 0.0, high: float = 0.0) -> T:
         """Run `action` in the daemon, taking `low` to `high` seconds on top of the request latency."""
         future: asyncio.Future[T] = self.loop.create_future()
         duration = self.rng.uniform(low, high) if high else 0.0
@@ -111,7 +107,7 @@ class Dockerd(Hangable):
         """Schedule `action` in the daemon, outside any simulated process."""
         self.loop.call_at(self.loop.now + delay, action, *args, context=SIMULATOR_CONTEXT)
 
-    def _start(
+    def _start[T](
         self, action: Callable[[], T], future: asyncio.Future[T], duration: float, incarnation: int
     ) -> None:
         if incarnation != self.incarnation:

@@ -4,8 +4,6 @@ A copy's data is one byte string, to which writes append. As in DRBD, a primary 
 starts a new generation, and two copies that meet compare their generations to find the direction of a resync.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable

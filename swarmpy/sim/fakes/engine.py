@@ -1,7 +1,5 @@
 """`ports.Engine` client for the simulated daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Iterable, Mapping

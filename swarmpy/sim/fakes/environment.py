@@ -3,8 +3,6 @@
 Everything is derived from one seed. The first violation ends the run.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Awaitable, Callable

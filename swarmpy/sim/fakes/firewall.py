@@ -3,8 +3,6 @@
 The tables and their failure modes are in `Netfilter`.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from swarmpy.ports import FirewallTable, IpsecTable

@@ -1,7 +1,5 @@
 """A git server with one repository, whose commits each have a stack of one service."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,13 +1,8 @@
 """A manager's figures and events, in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 from swarmpy.model.streams.records import DAY, RETENTION, Record, Span
-
-T = TypeVar("T")
 
 
 class SimRecords:
@@ -16,7 +11,7 @@ class SimRecords:
     def __init__(self) -> None:
         self._records: dict[tuple[str, int, str], Record] = {}
 
-    async def run(self, job: Callable[[], T]) -> T:
+    async def run[T](self, job: Callable[[], T]) -> T:
         """Run the job at once."""
         return job()
 

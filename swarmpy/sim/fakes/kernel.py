@@ -4,12 +4,10 @@ Links, load balancers and container namespaces outlive the agent's process and a
 servers and the network driver end with the process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from swarmpy.adapters.driver import NetworkDriver
 from swarmpy.adapters.overlay.errors import wrap_errors
@@ -26,8 +24,6 @@ from swarmpy.sim.fakes.prober import SimPathProber, SimProber, Underlay
 from swarmpy.sim.fakes.routes.proxy import SimProxy
 from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, Killed, Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
-
-T = TypeVar("T")
 
 MTU = 1500
 DRIVER_LATENCY = (0.0002, 0.002)

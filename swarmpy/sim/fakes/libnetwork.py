@@ -5,8 +5,6 @@ peers into it and runs the process. On exit it calls Leave and DeleteEndpoint. A
 retried for 15 s, after which the start fails, or the endpoint is abandoned and its links leak.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

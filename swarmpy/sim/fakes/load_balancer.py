@@ -5,8 +5,6 @@ is applied even if the agent has died in the meantime. As with the real adapter,
 a table without a fingerprint.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Collection
 from dataclasses import dataclass

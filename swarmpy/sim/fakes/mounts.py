@@ -1,7 +1,5 @@
 """In-memory `ports.TaskMounts`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Set
 from contextlib import AbstractContextManager, nullcontext
 

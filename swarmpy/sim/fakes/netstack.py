@@ -4,21 +4,16 @@ The state outlives all processes. Each step is atomic, like a system call. The m
 traces where frames would be delivered.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from swarmpy.adapters.overlay.naming import NamespaceIdentity
 from swarmpy.ports import VethPort
 from swarmpy.sim.fakes.calls import KernelSubsystem
 from swarmpy.sim.runtime.loop import SimLoop
 from swarmpy.sim.runtime.trace import Trace
-
-T = TypeVar("T")
 
 OTHER_MAC = "02:ff:ff:ff:ff:ff"
 OTHER_ADDRESS = "10.255.77.1/24"
@@ -107,7 +102,7 @@ class Netstack(KernelSubsystem):
 
     # ------------------------------------------------------------ system calls
 
-    async def syscall(self, action: Callable[[], T]) -> T:
+    async def syscall[T](self, action: Callable[[], T]) -> T:
         """Run `action` as a system call, even if the caller dies in the meantime. Raises OSError."""
 
         def call() -> T:

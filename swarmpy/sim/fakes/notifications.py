@@ -1,7 +1,5 @@
 """Simulated receivers of notifications."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable

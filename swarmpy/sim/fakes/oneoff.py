@@ -1,7 +1,5 @@
 """The `Consoles` port on a simulated Engine, whose one-off commands read and print nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -4,8 +4,6 @@ It takes the same steps in the same order as the real adapter, one system call e
 be killed between any two.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable, Mapping, Sequence

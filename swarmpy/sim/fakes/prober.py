@@ -3,8 +3,6 @@
 It implements the real adapter's contract in virtual time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from math import inf

@@ -1,7 +1,5 @@
 """State machine for the consensus scenario: registers with write and compare-and-set."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from typing import Any

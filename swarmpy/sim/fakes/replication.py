@@ -1,7 +1,5 @@
 """Simulated `Replicas`: one machine's copies of replicated volumes, on the model in `drbd.py`."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """`ports.Sockets` for simulated containers."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterable, Mapping

@@ -4,8 +4,6 @@ Calls and channels behave as on the real transport: role-based authorization, or
 control, and connection loss when either side dies.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ In a pass of an incremental copy, the target sends a checksum of each block that
 answers with each block, or with a mark if the checksum matches.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
@@ -219,7 +217,7 @@ class SimVolumes:
         self._storage.copy_records.pop(name, None)
         self._storage.options.pop(name, None)
 
-    async def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes, None]:
+    async def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes]:
         """Yield the volume's content at `BYTES_PER_SECOND`."""
         content = self._storage.content[volume.name]
         for start in range(0, len(content), MAX_CHUNK_BYTES):

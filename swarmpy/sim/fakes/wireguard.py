@@ -3,8 +3,6 @@
 There are no handshakes, no NAT and no packet loss: two devices talk if each has the other's current key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 
 from swarmpy.features.wireguard import pki as tunnel_keys

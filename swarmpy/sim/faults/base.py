@@ -3,8 +3,6 @@
 A fault is a function that injects a failure and returns a function that reverts it.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

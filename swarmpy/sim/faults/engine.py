@@ -1,7 +1,5 @@
 """Engine and container faults."""
 
-from __future__ import annotations
-
 import random
 
 from swarmpy.sim.fakes.environment import Simulation

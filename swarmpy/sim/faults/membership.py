@@ -3,8 +3,6 @@
 Running them as faults interleaves them with all other faults.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """The nemesis: selects the faults for a seed and schedules them."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Data plane faults: kernel failures, drift, agent crashes during programming and address changes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

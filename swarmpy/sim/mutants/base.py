@@ -5,8 +5,6 @@ To show that the checkers work, every bug must violate some invariant within a b
 (tests/sim/test_mutants.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
@@ -69,14 +67,14 @@ def bug(
 
 
 @contextmanager
-def planted(name: str) -> Generator[None, None, None]:
+def planted(name: str) -> Generator[None]:
     """Activate the named bug within the block ("" for none). Raises KeyError for an unknown name."""
     with patched(BUGS[name].patches() if name else []):
         yield
 
 
 @contextmanager
-def patched(patches: Sequence[Patch]) -> Generator[None, None, None]:
+def patched(patches: Sequence[Patch]) -> Generator[None]:
     """Apply `patches` within the block and restore the originals afterwards."""
     before = [(owner, attribute, getattr(owner, attribute)) for owner, attribute, _ in patches]
     for owner, attribute, replacement in patches:
@@ -149,7 +147,7 @@ def _snapshot_not_saved() -> list[Patch]:
 def _corruption_ignored() -> list[Patch]:
     read = frames.read_frames
 
-    def lenient(*args: Any, **kwargs: Any) -> Generator[tuple[int, bytes, int], None, None]:
+    def lenient(*args: Any, **kwargs: Any) -> Generator[tuple[int, bytes, int]]:
         try:
             yield from read(*args, **kwargs)
         except CorruptError:

@@ -1,7 +1,5 @@
 """Planted bugs that put back the wrong data, which the checkpoints scenario exposes."""
 
-from __future__ import annotations
-
 from swarmpy.features.checkpoints.agent.steps import StepRunner
 from swarmpy.features.checkpoints.agent.trial import Trial
 from swarmpy.model.streams.volumes import LocalVolume, Pass

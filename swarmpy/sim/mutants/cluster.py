@@ -1,7 +1,5 @@
 """Planted bugs in managers and agents, which only the cluster scenario exposes."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Callable

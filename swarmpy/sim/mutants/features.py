@@ -1,7 +1,5 @@
 """Planted bugs that the features in the cluster scenario's workload expose."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

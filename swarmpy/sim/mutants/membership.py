@@ -1,7 +1,5 @@
 """Planted bugs in membership, slots and restarts."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

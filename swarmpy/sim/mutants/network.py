@@ -1,7 +1,5 @@
 """Planted bugs in address allocation, network tables, load balancing and kernel programming."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Planted bugs by which a repair costs more visits than the fault, which the repairs scenario exposes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace

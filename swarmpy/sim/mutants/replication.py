@@ -1,7 +1,5 @@
 """Planted bugs in the use of DRBD, which the drills of the replication scenario expose."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """Planted bugs by which the cluster makes a fault larger, which the slow-nodes scenario exposes."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarmpy.agent.leader_watch import LeaderWatch

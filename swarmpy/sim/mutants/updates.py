@@ -1,7 +1,5 @@
 """Planted bugs in updates, rollbacks and the event stream."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Planted bugs that lose or corrupt a database, which the volumes scenario exposes."""
 
-from __future__ import annotations
-
 from swarmpy.api.volumes import operations
 from swarmpy.features.snapshots.plan import placement as holders
 from swarmpy.plan.scheduler import volumes as placement

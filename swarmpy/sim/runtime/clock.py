@@ -1,7 +1,5 @@
 """Simulated clocks and random source of a node."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

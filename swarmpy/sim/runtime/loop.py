@@ -8,8 +8,6 @@ sequence number, so sets of tasks iterate in the same order in every run. There 
 `run_in_executor` runs the function on the loop in the next iteration.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import heapq
@@ -19,9 +17,7 @@ import warnings
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 LIVELOCK_LIMIT = 200_000
 """Number of callbacks at one virtual instant that counts as a livelock."""
@@ -73,7 +69,7 @@ SIMULATOR_CONTEXT = Context()
 SIMULATOR_CONTEXT.run(_CURRENT.set, None)
 
 
-class SimTask(asyncio.Task[T]):
+class SimTask[T](asyncio.Task[T]):
     """A task that hashes by sequence number, so that iteration order is independent of memory addresses."""
 
     process: Process | None
@@ -97,7 +93,7 @@ class SimTask(asyncio.Task[T]):
         return self.number
 
 
-class SimFuture(asyncio.Future[T]):
+class SimFuture[T](asyncio.Future[T]):
     """A future that hashes by sequence number, like `SimTask`."""
 
     number: int
@@ -172,7 +168,7 @@ class SimLoop(asyncio.BaseEventLoop):
         """Same as `call_soon`, because there is only one thread."""
         return self.call_soon(callback, *args, context=context)
 
-    def run_in_executor(  # type: ignore[override]  # narrower than in typeshed
+    def run_in_executor[T](  # type: ignore[override]  # narrower than in typeshed
         self, executor: Any, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
         """Run `func` on the loop in the next iteration. Threads would break determinism."""
@@ -275,7 +271,7 @@ class SimLoop(asyncio.BaseEventLoop):
         if self._fatal is None:
             self._fatal = reason
 
-    def spawn(self, process: Process | None, coro: Coroutine[Any, Any, T]) -> SimTask[T]:
+    def spawn[T](self, process: Process | None, coro: Coroutine[Any, Any, T]) -> SimTask[T]:
         """Start a task in `process`, or in the simulator's own context if it is None."""
         context = process.context() if process is not None else SIMULATOR_CONTEXT.copy()
         task = self.create_task(coro, context=context)
@@ -305,7 +301,7 @@ class SimLoop(asyncio.BaseEventLoop):
             self._ready.extend(process.deferred)  # type: ignore[attr-defined]  # asyncio internal
         process.deferred = []
 
-    def run(self, main: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, main: Coroutine[Any, Any, T]) -> T:
         """Run `main` to completion and dispose of the loop. Raises Deadlock, Livelock or LimitExceeded."""
         with _gc_disabled():
             try:
@@ -337,7 +333,7 @@ class SimLoop(asyncio.BaseEventLoop):
 
 
 @contextmanager
-def _logging_disabled() -> Generator[None, None, None]:
+def _logging_disabled() -> Generator[None]:
     before = logging.root.manager.disable
     logging.disable()
     try:
@@ -359,7 +355,7 @@ def _close_coroutine(coro: Any) -> None:
 
 
 @contextmanager
-def _gc_disabled() -> Generator[None, None, None]:
+def _gc_disabled() -> Generator[None]:
     """Disable garbage collection, so that finalizers never run at allocation-dependent times."""
     was_enabled = gc.isenabled()
     gc.disable()

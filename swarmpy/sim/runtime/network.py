@@ -4,8 +4,6 @@ Links model TCP. A lost packet is retransmitted and so arrives late. A blocked l
 or the connection times out.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

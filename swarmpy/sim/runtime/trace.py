@@ -3,8 +3,6 @@
 Two runs of a seed are identical if and only if their hashes are equal.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import deque
 from collections.abc import Callable

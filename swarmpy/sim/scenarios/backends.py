@@ -1,7 +1,5 @@
 """The backends scenario: releases of a service behind a route, which only that route shows to be bad."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The canaries scenario: good and bad versions of a service under load, whose leader dies during each."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A volume holds its schema and its rows, as "SCHEMA,ROW,ROW". An image raises the
 starts, and exits if the schema is higher already.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The cluster scenario: real nodes, managers and agents on simulated machines, in one process."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The consensus scenario: `RaftLog` with a register state machine, clients and faults."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
@@ -227,7 +225,7 @@ class ConsensusScenario:
         try:
             latest = await log.leader_read_index(timeout=2.0)
             await log.wait_applied(latest.index, timeout=2.0)
-        except (NotLeaderError, NoQuorumError):
+        except NotLeaderError, NoQuorumError:
             op.ok = False
             return
         if op.ended_at != INFINITY:
@@ -344,7 +342,7 @@ async def _ignore_errors(work: Coroutine[Any, Any, Any]) -> None:
     """Await a membership operation, which is allowed to fail."""
     try:
         await work
-    except (RaftError, MembershipError):
+    except RaftError, MembershipError:
         return
 
 

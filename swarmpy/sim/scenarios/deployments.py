@@ -1,7 +1,5 @@
 """The deployments scenario: a routed service with default settings gets versions that fail in every way."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

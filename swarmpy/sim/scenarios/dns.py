@@ -1,7 +1,5 @@
 """The DNS scenario: nodes fail and get new public addresses, while leaders change and the provider fails."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

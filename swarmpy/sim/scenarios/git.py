@@ -1,7 +1,5 @@
 """The git scenario: pushes to a followed stack and its preview, whose leader dies while it deploys them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The base of scenarios that run in rounds, each of one long operation whose leader dies."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """The base of scenarios in which an operator works on a cluster of whole daemons."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from abc import ABC, abstractmethod

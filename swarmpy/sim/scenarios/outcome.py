@@ -1,7 +1,5 @@
 """The result of running one seed of a scenario."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from swarmpy.sim.fakes.environment import Violation

@@ -1,7 +1,5 @@
 """The paths scenario: overlay paths break between live nodes, and visitors must still reach the database."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

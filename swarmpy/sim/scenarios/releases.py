@@ -1,7 +1,5 @@
 """The releases scenario: deployments and rollbacks of a stack, whose leader dies in the middle of each."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A seed gives a stack and one or two faults. They run with repairs on, and then w
 verdicts ignored. The second run is left out if the first lost too few visits to be worse than any other.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator, Sequence

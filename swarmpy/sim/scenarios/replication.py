@@ -1,7 +1,5 @@
 """The replication scenario: databases on replicated volumes, under operations, failures and restores."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence

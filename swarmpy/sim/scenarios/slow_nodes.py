@@ -1,7 +1,5 @@
 """The slow-nodes scenario: one machine at a time is slow, stalled or cut off, and harms no other."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

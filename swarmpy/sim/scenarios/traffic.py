@@ -1,7 +1,5 @@
 """The traffic scenario: rolling updates under load, which only their requests show to be good or bad."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The volumes scenario: databases with default settings, under random operations, failures and restores."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Clients that send random commands to a simulated cluster and record their history."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

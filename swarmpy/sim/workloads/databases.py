@@ -1,7 +1,5 @@
 """An operator who changes databases at random, and never asks for their data to be given up."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Awaitable, Callable

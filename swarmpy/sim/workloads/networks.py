@@ -1,7 +1,5 @@
 """Random network operations, and the network settings of service specs."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

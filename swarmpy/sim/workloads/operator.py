@@ -3,8 +3,6 @@
 The operator is careful: it never gives up a disk that the remaining managers need for quorum.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Sequences of failures that random faults rarely produce, each with what the cluster must do about it."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Awaitable, Callable

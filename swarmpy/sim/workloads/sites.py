@@ -1,7 +1,5 @@
 """Random stacks behind one route, whose specs declare only some of what their programs call."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any, NamedTuple

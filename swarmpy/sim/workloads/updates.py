@@ -3,8 +3,6 @@
 Callers pass a separate RNG, which leaves the workload's other random choices unchanged.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fixtures for a DNS server with a table of answers, on its own loopback address."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

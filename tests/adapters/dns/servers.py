@@ -4,8 +4,6 @@ Each test has its own loopback address in the current namespace, so tests do not
 privileges.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

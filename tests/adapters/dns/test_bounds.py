@@ -1,7 +1,5 @@
 """Isolation between DNS clients, TCP framing and memory limits."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import resource

@@ -1,7 +1,5 @@
 """For any input, decoding is fast, raises nothing and yields a valid reply."""
 
-from __future__ import annotations
-
 import time
 
 import dns.message

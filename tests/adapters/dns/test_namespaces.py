@@ -1,7 +1,5 @@
 """Serving in real network namespaces, with the client in another namespace behind a bridge."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

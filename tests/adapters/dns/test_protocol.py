@@ -1,7 +1,5 @@
 """DNS protocol behavior over UDP and TCP, with dnspython as the client."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ It runs in the test's event loop beside the daemon's servers. The last tests use
 daemon.
 """
 
-from __future__ import annotations
-
 import asyncio
 import mmap
 import os

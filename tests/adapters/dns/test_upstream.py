@@ -1,7 +1,5 @@
 """Forwarding of external names: the client gets a timely reply whatever the upstream servers do."""
 
-from __future__ import annotations
-
 import asyncio
 
 import dns.flags

@@ -3,8 +3,6 @@
 tests/uml covers the whole balancer on a kernel with IPVS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

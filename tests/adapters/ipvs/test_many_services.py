@@ -1,7 +1,5 @@
 """Many services on a fake IPVS: cost, and dumps that omit services. tests/uml uses the real IPVS."""
 
-from __future__ import annotations
-
 import errno
 import struct
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """What child processes inherit from the daemon, and that none is started without deciding that."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

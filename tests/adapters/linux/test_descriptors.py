@@ -1,7 +1,5 @@
 """A daemon started from a shell gets the same descriptor limit as under systemd."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Local address lookup on the real kernel."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 

@@ -1,7 +1,5 @@
 """The netlink codec and the pyroute2 wrapper. Kernel tests run in a temporary network namespace."""
 
-from __future__ import annotations
-
 import errno
 import os
 import struct

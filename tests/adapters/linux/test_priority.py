@@ -1,7 +1,5 @@
 """The daemon's niceness, and its protection against a lack of memory."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A cluster of RaftLogs in one process and in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from typing import Any

@@ -2,8 +2,6 @@
 for unsynced data, and a scripted member.
 """
 
-from __future__ import annotations
-
 import copy
 import itertools
 import random

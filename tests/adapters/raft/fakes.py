@@ -3,8 +3,6 @@
 All are deterministic for a given seed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

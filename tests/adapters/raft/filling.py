@@ -4,8 +4,6 @@ Run `python -m tests.adapters.raft.filling FOLDER` in a private mount namespace.
 few megabytes that disappears with the process. Prints a JSON object, or fails an assertion.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Journals with the file offset of each write, for tests that corrupt them."""
 
-from __future__ import annotations
-
 import copy
 
 from swarmpy.adapters.raft.entries import REGULAR

@@ -6,8 +6,6 @@ a number of acknowledgements or milliseconds, both derived from the seed. Prints
 assertion.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

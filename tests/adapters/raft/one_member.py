@@ -1,7 +1,5 @@
 """A single Raft member on a real directory and in real time, for tests with real processes."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 

@@ -1,7 +1,5 @@
 """Runs the programs in this directory that test the log in real processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A Raft cluster with a member that needs a snapshot, and a tap on its messages."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable

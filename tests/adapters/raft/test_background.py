@@ -1,7 +1,5 @@
 """A failure in the driver's background work stops the log, like a failure in its loop."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable

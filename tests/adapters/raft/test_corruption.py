@@ -3,8 +3,6 @@
 The journals are written by the real store with real encryption, then damaged byte by byte.
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 import re

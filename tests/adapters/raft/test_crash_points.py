@@ -5,8 +5,6 @@ before and after each disk operation, by kill -9 or by power loss (every subset 
 torn contents), and is then reopened.
 """
 
-from __future__ import annotations
-
 from functools import cache
 
 import pytest

@@ -1,7 +1,5 @@
 """Managers redial each other indefinitely, with backoff."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import Any

@@ -1,7 +1,5 @@
 """Late messages: replies to an earlier process run, unnoticed restarts, and entries on a slow link."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

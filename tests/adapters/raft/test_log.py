@@ -1,7 +1,5 @@
 """The public behavior of `RaftLog`: proposals, reads, failover, restarts and membership."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

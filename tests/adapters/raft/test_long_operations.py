@@ -1,7 +1,5 @@
 """Slow work runs in the background or in slices, so that heartbeats, votes and commits continue."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """A new leader's last-contact times, and the choice of a leadership transfer target."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -2,8 +2,6 @@
 notices.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

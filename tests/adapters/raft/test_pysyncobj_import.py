@@ -1,7 +1,5 @@
 """Importing pysyncobj through swarmpy has no global side effects."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

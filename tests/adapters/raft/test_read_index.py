@@ -1,7 +1,5 @@
 """Follower reads: ReadIndex over the existing Raft connection, as fresh as reads on the leader."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The log on real files: killed processes, a full file system and a failed sync."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -3,8 +3,6 @@
 Uses one real `RaftLog` in virtual time, with a background snapshot every few entries.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from typing import Any

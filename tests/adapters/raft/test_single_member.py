@@ -1,7 +1,5 @@
 """A single member gets no replies, so its own disk write must trigger the commit."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.adapters.raft.cluster import Cluster

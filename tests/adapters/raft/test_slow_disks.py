@@ -1,7 +1,5 @@
 """When all managers' disks are slow, as on overloaded shared storage, the log is slow but stays available."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.adapters.raft.cluster import Cluster, now

@@ -1,7 +1,5 @@
 """Snapshot resource use: a receiver with a full disk, and memory after a transfer."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from typing import Any

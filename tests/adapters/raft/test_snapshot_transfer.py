@@ -4,8 +4,6 @@ Runs in virtual time over bandwidth-limited links. Despite any interruption the 
 and commits continue, and the data in flight stays within the window.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

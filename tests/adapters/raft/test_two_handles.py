@@ -1,7 +1,5 @@
 """The log's two disk handles: a slow snapshot neither delays commits nor touches the journal's handle."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import threading

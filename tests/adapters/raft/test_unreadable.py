@@ -1,7 +1,5 @@
 """Mixed versions: when some managers cannot decode newer data, the others make progress."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

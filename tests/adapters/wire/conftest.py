@@ -1,7 +1,5 @@
 """Fixtures for the RPC transport tests: one CA, real node certificates and transports on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

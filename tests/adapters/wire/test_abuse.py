@@ -3,8 +3,6 @@
 Legitimate peers are still served, resource use stays bounded, and no traceback is logged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

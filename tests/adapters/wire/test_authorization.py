@@ -1,7 +1,5 @@
 """Every authorization rule against every kind of credentials, on a real loopback server."""
 
-from __future__ import annotations
-
 import io
 import ssl
 import time

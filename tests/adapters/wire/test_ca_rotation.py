@@ -1,7 +1,5 @@
 """Real TLS while the root CA is replaced: who accepts whom, and which connections are closed."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Channels with slow or unresponsive peers, revocation and certificate renewal."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from asyncio import sslproto

@@ -1,7 +1,5 @@
 """Client and server failures, and their error messages."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

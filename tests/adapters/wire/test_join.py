@@ -1,7 +1,5 @@
 """Joining over a real transport: a host gets the role that its token grants, or a one-line error."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

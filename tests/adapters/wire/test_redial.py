@@ -1,7 +1,5 @@
 """An agent fails over in time when its manager's host stops responding, over the real transport."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

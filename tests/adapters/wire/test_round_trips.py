@@ -1,7 +1,5 @@
 """Successful calls and channels between two nodes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Links and leaders that are slower than the session's timeouts."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

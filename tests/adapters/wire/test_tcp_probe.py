@@ -1,7 +1,5 @@
 """A TCP probe distinguishes a live host from an unresponsive one, whatever the state of its daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

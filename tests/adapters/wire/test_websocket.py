@@ -1,7 +1,5 @@
 """The WebSocket under a channel: frames as 0.7.0 writes them, and unusual answers to the upgrade request."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

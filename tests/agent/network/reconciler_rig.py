@@ -1,7 +1,5 @@
 """The network reconciler on one simulated host with two running containers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

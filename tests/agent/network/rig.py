@@ -1,7 +1,5 @@
 """Test harness: the network reconciler on a simulated kernel, in virtual time, with tables from the test."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any

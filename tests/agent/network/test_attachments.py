@@ -1,7 +1,5 @@
 """Standalone containers stay attached to cluster networks until the user detaches them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from dataclasses import replace

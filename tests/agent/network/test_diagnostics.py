@@ -1,7 +1,5 @@
 """Node diagnostics on a simulated kernel: repairs, probes and the resulting report."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """When the loss of the Engine's firewall rules is a node condition."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Creation and pruning of Engine networks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The VXLAN firewall and IPsec on a simulated kernel: set up first, repaired, and removed on leave."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

@@ -1,7 +1,5 @@
 """A task fails with an error when its container loses a link. Runs a whole agent in simulation."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from dataclasses import replace

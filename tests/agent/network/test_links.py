@@ -1,7 +1,5 @@
 """Creation and removal of overlay links on a simulated kernel: races, caching and failed removals."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Cleanup and repair of the routing mesh on a simulated kernel."""
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec.structs import replace as with_

@@ -1,7 +1,5 @@
 """Peer liveness and path MTU probes, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Coroutine
@@ -63,7 +61,7 @@ class Node:
 @asynccontextmanager
 async def start_three_nodes(
     underlay: Underlay, *, keys: tuple[bytes, ...] = (KEY, KEY, KEY)
-) -> AsyncGenerator[list[Node], None]:
+) -> AsyncGenerator[list[Node]]:
     nodes = [Node(underlay, one, key=key) for one, key in zip(ADDRESSES, keys, strict=True)]
     for node in nodes:
         node.start()

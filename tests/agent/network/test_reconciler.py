@@ -1,7 +1,5 @@
 """The network reconciler on a simulated kernel: following tables and surviving kernel errors."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -3,8 +3,6 @@
 tests/contracts/test_balancer.py counts what one update costs in the kernel.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Where a node gets an image when its registry refuses, and what it reports about standby images."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

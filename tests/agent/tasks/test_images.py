@@ -1,7 +1,5 @@
 """Tasks with the same image share pulls, but not failures."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.agent.tasks.images import MAX_CONCURRENT_PULLS

@@ -1,7 +1,5 @@
 """Tasks whose image, network or container disappears from the Engine before they start."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.model.lifecycle import TaskState

@@ -1,7 +1,5 @@
 """A task that publishes TCP ports stays STARTING until it listens. Runs on a simulated Engine."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """The worker on a simulated Engine: adoption, Engine faults, manual interference and limits."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Creates a service as a user, and checks whether a request was accepted or refused."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.api.access.conftest import service

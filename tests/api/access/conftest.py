@@ -3,8 +3,6 @@
 Every name and value of `billing` contains "billing", so that a test can tell whether a reply shows any.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import copy

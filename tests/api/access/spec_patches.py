@@ -1,7 +1,5 @@
 """Parts of a service spec, which the access tests merge into a valid one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.api.access.conftest import container

@@ -1,7 +1,5 @@
 """A refusal's advice is something that works."""
 
-from __future__ import annotations
-
 from tests.api.access.conftest import Team, container, deploy, service
 
 

@@ -1,7 +1,5 @@
 """Everything that a user who is not an admin may do. A change to these lists needs a security review."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from swarmpy.api.router import Target

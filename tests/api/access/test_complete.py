@@ -1,7 +1,5 @@
 """Every target, permission, object kind, spec field and label has a rule, and every rule has its subject."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec import inspect

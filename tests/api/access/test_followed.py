@@ -1,7 +1,5 @@
 """What the users of a followed stack may do with it and its previews, and with another stack's."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

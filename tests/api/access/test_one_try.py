@@ -1,7 +1,5 @@
 """One refusal lists all that a stack lacks, and following its advice is enough."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

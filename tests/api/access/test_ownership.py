@@ -1,7 +1,5 @@
 """What a deployer cannot take from another stack, or from an admin's settings in its own."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

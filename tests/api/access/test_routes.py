@@ -1,7 +1,5 @@
 """Invariants over all routes: who is served, and that no reply shows what its user may not see."""
 
-from __future__ import annotations
-
 import json
 import logging
 import re

@@ -1,7 +1,5 @@
 """What a deployer is refused in a service, on every way to store one, and the grant that allows it."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Any
 

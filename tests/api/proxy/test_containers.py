@@ -1,7 +1,5 @@
 """`docker run --network` and `network connect`, as seen by the leader, the Engine and the client."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Engine pass-through: streams, uploads, upgrades and half-closed connections."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

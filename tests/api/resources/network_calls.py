@@ -1,7 +1,5 @@
 """Requests to the network endpoints, and networks in the Engine's format."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.api.conftest import Rig

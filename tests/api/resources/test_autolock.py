@@ -1,7 +1,5 @@
 """The autolock routes, and how a locked manager presents itself."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Root CA rotation through POST /swarm/update, as the API and both CLIs present it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

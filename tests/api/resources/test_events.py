@@ -1,7 +1,5 @@
 """The event hub when cluster events are unavailable, or cannot be derived."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import cast
 

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/net/doctor`, and node sync status in verbose network inspect."""
 
-from __future__ import annotations
-
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.network.diagnostics import Finding, NetworkSyncStatus
 from swarmpy.model.network.tables import digest

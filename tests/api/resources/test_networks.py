@@ -1,7 +1,5 @@
 """Network endpoints: cluster and local networks, on managers, workers and inactive nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

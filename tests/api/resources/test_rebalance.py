@@ -1,7 +1,5 @@
 """POST /swarmpy/v1/rebalance and the progress route."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """POST /swarmpy/v1/services/{id}/restart, and what a rollback returns to afterwards."""
 
-from __future__ import annotations
-
 import json
 
 from msgspec.structs import replace

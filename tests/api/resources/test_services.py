@@ -1,7 +1,5 @@
 """Service, task and node endpoints on the real server."""
 
-from __future__ import annotations
-
 import base64
 import io
 import json

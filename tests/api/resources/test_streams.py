@@ -1,7 +1,5 @@
 """Log and event streams: framing, following, filters, replay and disconnects."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

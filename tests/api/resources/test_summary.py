@@ -1,7 +1,5 @@
 """GET /swarmpy/v1/summary."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Swarm membership endpoints, /info, /_ping, and errors on non-managers."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

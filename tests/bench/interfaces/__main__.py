@@ -10,8 +10,6 @@ The growth is the ratio of the times on both clusters, divided by that of the an
 table compares the lists of 300 and 3,000 services (listing.py).
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

@@ -4,8 +4,6 @@ A line begins with `read` or `write`, or with `setup` if it is not timed. After 
 as when `status` finds a problem. A name in braces stands for a value that differs between clusters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A manager and two workers, each a process of node.py, in a network namespace that leads nowhere."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Times the list of services on two lone managers with 300 and 3,000. The services have no tasks."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from pathlib import Path

@@ -6,8 +6,6 @@ Each line of its input starts the daemon with a clock that is so many seconds be
 The containers and volumes outlast that. It prints a line whenever the daemon has stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import logging

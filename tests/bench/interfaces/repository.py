@@ -1,7 +1,5 @@
 """Writes restic repositories of version 2 directly. restic itself would need hours for a week of snapshots."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Runs the cases through each interface of a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -4,8 +4,6 @@ The daemons deploy every stack, with their clocks set back. They make all releas
 commands act on. The others' earlier releases are copies. Logs, figures and snapshots are written to their files.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import time

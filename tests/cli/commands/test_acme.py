@@ -1,7 +1,5 @@
 """The `--acme-*` flags of `init` and `swarm update`."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.pki import server_certs

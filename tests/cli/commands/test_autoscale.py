@@ -1,7 +1,5 @@
 """`--autoscale` as a flag, and as a label in a stack file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands that write the cluster object when it changes between the read and the write."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cli.fake_swarm_daemon import Handler

@@ -1,7 +1,5 @@
 """`swarmpy context`, and the errors about addresses and tokens. Nothing here connects to a daemon."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

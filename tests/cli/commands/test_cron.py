@@ -1,7 +1,5 @@
 """`--schedule` and its companions as flags, and as labels in a stack file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Which Engine `swarmpy doctor` reports on."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

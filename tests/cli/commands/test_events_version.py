@@ -1,7 +1,5 @@
 """`swarmpy events` and `swarmpy version` against the real API server."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

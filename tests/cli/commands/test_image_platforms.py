@@ -1,7 +1,5 @@
 """A service's digest and platforms follow its image."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`swarmpy import` against a small HTTP server: addresses, TLS, and what happens to the directory."""
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

@@ -1,7 +1,5 @@
 """Output and exit codes of `swarmpy net doctor`."""
 
-from __future__ import annotations
-
 import json
 
 from tests.cli.conftest import Run

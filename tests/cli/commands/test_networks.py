@@ -1,7 +1,5 @@
 """Network commands: requests, confirmation prompts and swarmpy extensions."""
 
-from __future__ import annotations
-
 import io
 import shlex
 import subprocess

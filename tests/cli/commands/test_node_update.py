@@ -1,7 +1,5 @@
 """Node commands when the node object changes between the read and the write."""
 
-from __future__ import annotations
-
 import pytest
 
 

@@ -1,7 +1,5 @@
 """How `node update --wait` ends, given the daemon's successive progress reports."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -1,7 +1,5 @@
 """Port conflicts reach stderr once, also with --quiet and if a node reports them late."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

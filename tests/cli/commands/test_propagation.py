@@ -1,7 +1,5 @@
 """The end of a wait: for all nodes, through an outage, and with what nothing serves first."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.cli.commands import propagation

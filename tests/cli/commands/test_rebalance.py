@@ -1,7 +1,5 @@
 """Usage errors of `service rebalance`, and its opt-out as a flag and in a stack file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

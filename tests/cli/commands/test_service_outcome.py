@@ -1,7 +1,5 @@
 """What `service update` and related commands say when a change does not do what it appears to."""
 
-from __future__ import annotations
-
 import copy
 import io
 import shlex

@@ -1,7 +1,5 @@
 """Service progress output, paused updates, interrupts and log following."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import io

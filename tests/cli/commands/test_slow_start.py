@@ -1,7 +1,5 @@
 """Commands that start a manager or an agent outlast the timeout of other requests."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

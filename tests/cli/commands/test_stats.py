@@ -1,7 +1,5 @@
 """The refreshing output of `swarmpy stats`."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

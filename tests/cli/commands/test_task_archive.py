@@ -1,7 +1,5 @@
 """The archives of `swarmpy cp`: a round trip, and members that must not leave the destination."""
 
-from __future__ import annotations
-
 import io
 import os
 import tarfile

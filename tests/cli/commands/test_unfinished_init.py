@@ -1,7 +1,5 @@
 """An `init` that misses the daemon's reply says what is left to do."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.client.api import Client

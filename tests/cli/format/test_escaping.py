@@ -1,7 +1,5 @@
 """Text from users and nodes cannot control the terminal, and output for programs is not changed."""
 
-from __future__ import annotations
-
 import io
 import json
 

@@ -4,8 +4,6 @@ ssh starts `sshd -i` as its ProxyCommand, so nothing listens on a port. The serv
 with its own /etc/passwd, where root's home is in that directory too.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """`node add` and `join --token-file`: what is refused before anything changes. See also tests/e2e/test_ssh.py."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`node add --label`: the node takes no task before it has its labels, even if the command is interrupted."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """The root shell of `node add`, through a real ssh server and a real sudo."""
 
-from __future__ import annotations
-
 import getpass
 import random
 import subprocess

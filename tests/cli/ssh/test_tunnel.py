@@ -1,7 +1,5 @@
 """`-H ssh://` through a real ssh client and server, which allows no forwarding and one session."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

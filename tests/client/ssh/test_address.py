@@ -1,7 +1,5 @@
 """ssh:// addresses: what is accepted, and that nothing else reaches ssh."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.cli.parser.definitions import CommandError

@@ -1,7 +1,5 @@
 """Finds the nodes of a lab that hold a floating address."""
 
-from __future__ import annotations
-
 from swarmpy.lab import lab as labs
 from tests.e2e.cluster import Cluster
 

@@ -1,7 +1,5 @@
 """Machines in network namespaces on one bridge, each with the agent's part and a real keepalived."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

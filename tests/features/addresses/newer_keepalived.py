@@ -3,8 +3,6 @@
 python -m tests.features.addresses.newer_keepalived [ARGS]    ARGS are passed to pytest.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A floating address in a real cluster, used from the lab's outside client."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

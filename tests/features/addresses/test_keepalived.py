@@ -1,7 +1,5 @@
 """Floating addresses with the real keepalived, in network namespaces. Elections take seconds each."""
 
-from __future__ import annotations
-
 import logging
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """On a real Engine, a failed migration undoes itself unless something has reached the new version."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A node's monitor and cleanup, driven through the manager's end of the stream."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

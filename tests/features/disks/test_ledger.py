@@ -1,7 +1,5 @@
 """Which images and build cache a node takes for swarmpy's, and in which order it removes them."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

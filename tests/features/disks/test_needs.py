@@ -1,7 +1,5 @@
 """The images that nodes keep, and the expiry of pushed images."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

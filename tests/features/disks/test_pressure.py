@@ -1,7 +1,5 @@
 """The coarse state of a node's disks, and how the scheduler reacts to it."""
 
-from __future__ import annotations
-
 import random
 
 import pytest
@@ -36,7 +34,7 @@ def test_figures_that_waver_cause_at_most_one_write(around: int) -> None:
     for _ in range(500):
         disks = [disk(around + rng.randint(-1, 1), owner=owner) for owner in (ENGINE, STATE)]
         states.append(state := pressure.assess(disks, 85, state))
-    assert sum(map(lambda old, new: old != new, states, states[1:])) <= 1
+    assert sum(map(lambda old, new: old != new, states, states[1:], strict=False)) <= 1
 
 
 def test_inodes_count_and_only_the_engines_disks_are_cleaned() -> None:

@@ -1,7 +1,5 @@
 """The disk threshold, log rotation and the default log driver."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

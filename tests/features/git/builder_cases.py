@@ -4,8 +4,6 @@ test_builder.py runs the cases on each Engine. `python -m tests.features.git.bui
 on cgroups on the machine's own, as tests/qemu does under systemd. It needs only swarmpy's own dependencies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

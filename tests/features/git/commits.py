@@ -1,7 +1,5 @@
 """Takes the files of a commit through the real loader and the leader's `Deployment`, to a settled release."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import asynccontextmanager

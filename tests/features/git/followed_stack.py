@@ -1,7 +1,5 @@
 """A request to follow a stack, and a simulated Git host that has its repository."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.features.git.plan.remotes import Listing

@@ -1,7 +1,5 @@
 """A lab with a git server and a receiver of notifications, for followed stacks."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

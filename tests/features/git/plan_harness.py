@@ -1,7 +1,5 @@
 """A planner harness with a followed stack."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.git.plan import (

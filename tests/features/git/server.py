@@ -1,7 +1,5 @@
 """A real git server over SSH, and a working copy that pushes to its one repository."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

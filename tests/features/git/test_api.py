@@ -1,7 +1,5 @@
 """The settings of a followed stack, what replies leave out, and the webhook on the TLS listener."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """Both builders on real Engines: Debian 13's, and Debian's newest with the containerd image store."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import suppress
 

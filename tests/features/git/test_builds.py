@@ -1,7 +1,5 @@
 """The choice of a builder, what counts as an image's inputs, and a context's way to the node's disk."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """What `stack follow` reads on the user's machine."""
 
-from __future__ import annotations
-
 import base64
 import json
 

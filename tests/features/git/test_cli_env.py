@@ -1,7 +1,5 @@
 """What `stack env set` sends for each way of giving a value."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """What the containers of a commit get from its env files and from the stored variables."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.compose import convert

@@ -1,7 +1,5 @@
 """Pushes to a real git server reach the Django application, also after the leader is killed in a build."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

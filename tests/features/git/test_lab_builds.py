@@ -1,7 +1,5 @@
 """A stack that 0.4.0 began to follow moves on to BuildKit, and its database is never restarted."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

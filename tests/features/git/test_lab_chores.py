@@ -1,7 +1,5 @@
 """On real Engines: what ordinary projects have, and what their admins do, by following our own advice."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import time

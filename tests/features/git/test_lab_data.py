@@ -1,7 +1,5 @@
 """On real Engines: no commit loses a SQLite file, leaves a data folder, or splits the versions of a stack."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import sqlite3

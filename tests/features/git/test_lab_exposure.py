@@ -1,7 +1,5 @@
 """On real Engines: what was private stays so through new routes, previews, deployments and a restore."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """An operator's changes and rollback outlast real pushes and changes of variables."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

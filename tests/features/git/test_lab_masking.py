@@ -1,7 +1,5 @@
 """Releases fail in each way on real Engines, and a marked value appears only where it is meant to."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

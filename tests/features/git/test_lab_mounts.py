@@ -1,7 +1,5 @@
 """What a commit does to data that is not in a named volume, on real Engines."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """On real Engines: a registry's rebuilds, limits and outages change nothing that runs, and nothing opens."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

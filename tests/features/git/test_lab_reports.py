@@ -1,7 +1,5 @@
 """What `stack follow` tells its user, from a first try that lacks everything to a hung migration."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

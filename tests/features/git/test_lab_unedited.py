@@ -1,7 +1,5 @@
 """On real Engines: what Compose projects commonly have, and the advice that their deployments give."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

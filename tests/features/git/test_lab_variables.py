@@ -1,7 +1,5 @@
 """The variables in real containers, from a deployment by hand to a change after a rollback."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """On real Engines: no change of settings repeats a migration or loses what is stored, and no failure exits with 0."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What commits and rollbacks do to an operator's changes, and which release a rollback chooses."""
 
-from __future__ import annotations
-
 import json
 import random
 

@@ -1,7 +1,5 @@
 """Where, when and with which limit an image is built, on nodes whose available memory is scripted."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext

@@ -1,7 +1,5 @@
 """Relative bind sources on real Engines: a stack that is deployed by hand, and then followed."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

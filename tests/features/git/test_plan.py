@@ -1,7 +1,5 @@
 """What polls lead to, and what a commit may ask for."""
 
-from __future__ import annotations
-
 import hmac
 import json
 import re

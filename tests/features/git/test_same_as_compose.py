@@ -3,8 +3,6 @@
 Their containers must have the same files and variables, except where a case says how they differ.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Real git, a real SSH server on the loopback, and commits that try to read the manager's files."""
 
-from __future__ import annotations
-
 import base64
 import io
 import json

@@ -1,7 +1,5 @@
 """Logins to an HTTPS git server and to a registry, both on the loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

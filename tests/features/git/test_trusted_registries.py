@@ -1,7 +1,5 @@
 """A tag is found in every registry that a real Engine trusts."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 

@@ -1,7 +1,5 @@
 """Changes of the stored variables: what is stored, which commit is deployed, and what stays hidden."""
 
-from __future__ import annotations
-
 import json
 from contextlib import asynccontextmanager
 

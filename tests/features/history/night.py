@@ -1,7 +1,5 @@
 """A bad night in a lab with three managers and a worker, under steady requests to a followed stack."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Recording, storing and searching logs, on real files."""
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

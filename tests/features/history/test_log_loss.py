@@ -1,7 +1,5 @@
 """Which kept logs would be lost with a node, and what the commands say about them."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.cli.commands.node import log_loss as cli

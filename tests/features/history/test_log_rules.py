@@ -1,7 +1,5 @@
 """The history's setting, rights and times, and the merge of a search."""
 
-from __future__ import annotations
-
 import json
 import time
 from datetime import datetime

@@ -1,7 +1,5 @@
 """What the `logs` commands do with a search's lines."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.api.resources.logs import SYSTEM, mux_frame

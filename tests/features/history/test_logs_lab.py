@@ -1,7 +1,5 @@
 """Logs that outlast their task and their node, on real Engines and with default settings."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

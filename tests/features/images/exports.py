@@ -1,7 +1,5 @@
 """Image archives, as an Engine exports them."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 import hashlib

@@ -1,7 +1,5 @@
 """A planner harness with pushed images."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """In-memory streams for image transfers."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarmpy.ports import Body

@@ -1,7 +1,5 @@
 """Pushed images: names, pinning, pruning, access and feature gating."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

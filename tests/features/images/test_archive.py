@@ -1,7 +1,5 @@
 """The blob store and image archives, on real files."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

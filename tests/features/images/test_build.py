@@ -1,7 +1,5 @@
 """How `stack deploy --build` chooses and runs a builder."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from pathlib import Path

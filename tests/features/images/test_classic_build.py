@@ -1,7 +1,5 @@
 """What a classic build sends to the Engine, compared with the docker CLI on generated `.dockerignore` files."""
 
-from __future__ import annotations
-
 import base64
 import io
 import json

@@ -1,7 +1,5 @@
 """Who may get a copy of a registry's image, and from whom."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """GET /distribution/{name}/json, with which clients pin an image."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

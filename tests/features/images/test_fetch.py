@@ -1,7 +1,5 @@
 """An agent's fetcher against managers' replicas, with real blob stores and in-memory streams."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """Pushed images with several platforms, and the placement of images for 32-bit ARM."""
 
-from __future__ import annotations
-
 import json
 import random
 

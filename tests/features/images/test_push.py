@@ -1,7 +1,5 @@
 """A push whose client disconnects, with a real blob store."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from collections.abc import AsyncIterator

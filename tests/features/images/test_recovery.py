@@ -1,7 +1,5 @@
 """A manager with an empty store recovers a pushed image from a worker's Engine."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Which node keeps a service's image for a failover, and what follows from that."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

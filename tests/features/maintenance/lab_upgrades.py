@@ -1,7 +1,5 @@
 """Runs `swarmpy node` in a lab, reads the nodes' versions, and builds broken packages to upgrade to."""
 
-from __future__ import annotations
-
 import io
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Lab nodes as installed machines: each has sshd, a private /opt, and a thread that plays its systemd."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A cluster of the previous release is upgraded by one command and rebooted by one, over real ssh and under HTTPS load."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """What `node upgrade` and the installer say to a cluster that 0.2.0 made, and how they upgrade it."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re

@@ -1,7 +1,5 @@
 """Runs that are repeated or interrupted, on a real cluster and over real ssh."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

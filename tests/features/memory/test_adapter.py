@@ -1,7 +1,5 @@
 """The adapter on this kernel with a real Engine, and on the files of other configurations."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The guard in a whole agent, with a simulated Engine and the kernel's files in a directory."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The hook by which the guard ends a build. tests/replication/memory_cases.py ends a real one."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

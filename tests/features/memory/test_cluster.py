@@ -1,7 +1,5 @@
 """The setting, and what the managers make of a shortage and of a kill."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

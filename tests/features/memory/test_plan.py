@@ -1,7 +1,5 @@
 """Who is killed, and when, as memory use develops on a node. Sizes are in MiB, and times in seconds."""
 
-from __future__ import annotations
-
 import json
 import random
 

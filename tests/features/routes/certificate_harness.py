@@ -1,7 +1,5 @@
 """A planner harness with a routed service that needs a certificate."""
 
-from __future__ import annotations
-
 import json
 
 from msgspec.structs import replace

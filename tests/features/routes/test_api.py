@@ -1,7 +1,5 @@
 """The ACME settings and the internal CA in the API."""
 
-from __future__ import annotations
-
 import json
 
 from swarmpy.model.commands import CreateInternalCA

@@ -1,7 +1,5 @@
 """The certificate planner, the admission of its inputs, and the status that users see."""
 
-from __future__ import annotations
-
 import json
 import random
 from itertools import pairwise

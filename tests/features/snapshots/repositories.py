@@ -1,7 +1,5 @@
 """Snapshot repositories: a sample setting, and fixtures for real ones on a path, SFTP and S3."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 import pytest

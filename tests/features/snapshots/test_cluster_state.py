@@ -1,7 +1,5 @@
 """The cluster state and the pushed images on their way through a real repository."""
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The commands that restore from snapshots: bad input, and what they report."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace

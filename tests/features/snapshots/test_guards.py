@@ -1,7 +1,5 @@
 """The snapshots before releases and commands, on whole nodes in virtual time, with a database that writes."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re

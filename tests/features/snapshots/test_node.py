@@ -1,7 +1,5 @@
 """Snapshots on whole nodes in virtual time: the schedule, retention, and a failure at each step."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import hashlib

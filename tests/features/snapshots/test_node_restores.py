@@ -1,7 +1,5 @@
 """Restores of volumes on whole nodes in virtual time, with a failure at each step."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -34,7 +34,7 @@ def restic_processes(repository):
         try:
             if repository.location in (entry / "cmdline").read_text().split("\0"):
                 found.append(entry)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
     return found
 

@@ -1,7 +1,5 @@
 """Restores from snapshots: where volumes go, and that no task starts before its data is there."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

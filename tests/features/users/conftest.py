@@ -1,7 +1,5 @@
 """The real TLS listener on a loopback port, in front of the in-memory cluster, and both CLIs as its clients."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

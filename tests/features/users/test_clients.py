@@ -1,7 +1,5 @@
 """`swarmpy user`, `swarmpy context`, the `tcp://` client and the docker CLI, against the real listener."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

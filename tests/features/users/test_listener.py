@@ -1,7 +1,5 @@
 """Authentication, revocation and limits of the TLS listener."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

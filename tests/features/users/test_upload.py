@@ -1,7 +1,5 @@
 """`image push` over `tcp://`: from an Engine on the client, through the listener, into a real blob store."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 import hashlib

@@ -1,7 +1,5 @@
 """A node's probes of its tunnel's paths, and its choice of endpoints."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Each pair's row in `net peers`, and where `net doctor` says that the tunnel's port is blocked."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

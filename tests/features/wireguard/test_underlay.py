@@ -1,7 +1,5 @@
 """The leader's part of the WireGuard underlay: addresses, keys, relays, MTUs and switching."""
 
-from __future__ import annotations
-
 import base64
 import random
 import re

@@ -1,7 +1,5 @@
 """A leader with its dispatcher, whose nodes are only session endpoints."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

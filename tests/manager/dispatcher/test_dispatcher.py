@@ -1,7 +1,5 @@
 """Dispatcher sessions: registration, incremental assignments and status reports."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

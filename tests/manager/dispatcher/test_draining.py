@@ -1,7 +1,5 @@
 """Draining: a task is stopped only after all nodes confirm its removal or the timeout expires."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Heartbeat monitoring: when the leader considers a node unresponsive."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

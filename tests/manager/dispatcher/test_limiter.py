@@ -1,7 +1,5 @@
 """TickLimiter: a bounded number of callers proceed per event loop iteration."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarmpy.manager.dispatcher.limiter import TickLimiter

@@ -1,7 +1,5 @@
 """Network table cache and per-session sync state: which nodes may still route to a draining task."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

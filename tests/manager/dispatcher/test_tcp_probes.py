@@ -1,7 +1,5 @@
 """TCP liveness probes in virtual time, with many nodes unresponsive at once."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Task templates on both sides of the limits of the Engine, runc and the kernel."""
 
-from __future__ import annotations
-
 from typing import Any
 
 Json = dict[str, Any]

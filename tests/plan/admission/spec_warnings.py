@@ -1,7 +1,5 @@
 """Admits a new service to get the warnings about its spec."""
 
-from __future__ import annotations
-
 from swarmpy.model.commands import CreateService
 from swarmpy.plan.admission import service
 

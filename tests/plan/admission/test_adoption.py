@@ -1,7 +1,5 @@
 """What a node can and cannot have adopted after a restore."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from types import SimpleNamespace

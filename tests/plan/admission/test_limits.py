@@ -1,7 +1,5 @@
 """The limits of the Engine, runc and the kernel. tests/contracts/test_limits.py runs the tables on an Engine."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

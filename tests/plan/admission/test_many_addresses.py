@@ -1,7 +1,5 @@
 """Cost of a node address change in a very large cluster."""
 
-from __future__ import annotations
-
 from swarmpy.model.commands import ObserveNode
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.admission.node import observe

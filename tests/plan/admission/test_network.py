@@ -1,7 +1,5 @@
 """Admission of networks and published ports: allocation, validation and error messages."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

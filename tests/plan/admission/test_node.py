@@ -1,7 +1,5 @@
 """Admission of node and cluster commands."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

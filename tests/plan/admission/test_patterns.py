@@ -2,8 +2,6 @@
 leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Specs that can never run are refused, and those that cannot run now get a warning."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.model.commands import UpdateService

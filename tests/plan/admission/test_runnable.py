@@ -1,7 +1,5 @@
 """Specs that no Engine could run are rejected at creation; node-dependent settings are admitted."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Admission of services: stored form, spec versions, validation and error messages."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """validate.check: the rules that need only the spec."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.model.errors import ClusterError, InvalidArgument

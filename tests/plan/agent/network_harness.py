@@ -1,7 +1,5 @@
 """Network tables, and a fake kernel that applies the actions of the agent's network planner."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from msgspec.structs import replace as with_

@@ -1,7 +1,5 @@
 """Builds the inputs of the agent's task planner, and runs it."""
 
-from __future__ import annotations
-
 import json
 
 from swarmpy.model.lifecycle import TaskState

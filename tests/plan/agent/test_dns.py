@@ -1,7 +1,5 @@
 """DNS resolution: Docker's rules and swarmpy's extensions."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

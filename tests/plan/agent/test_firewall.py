@@ -1,7 +1,5 @@
 """Planning of the VXLAN firewall and IPsec: allowed peers, encryption and ordering."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from hypothesis import given, settings

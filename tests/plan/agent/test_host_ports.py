@@ -1,7 +1,5 @@
 """Which host-mode ports are flushed after a change."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from swarmpy.model.network.dataplane import HostBinding

@@ -1,7 +1,5 @@
 """Detection of running containers that lost a link, without false positives during transitions."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgspec

@@ -1,7 +1,5 @@
 """The agent's network planner: convergence, drift repair and action order."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from hypothesis import given, settings

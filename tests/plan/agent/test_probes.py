@@ -1,7 +1,5 @@
 """The peer failure detector: invariants, and timing on a simulated network in virtual time."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """The time limits of a host shutdown. tests/sim/scenarios/test_host_shutdown.py has the whole procedure."""
 
-from __future__ import annotations
-
 import json
 import re
 

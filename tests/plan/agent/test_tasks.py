@@ -1,7 +1,5 @@
 """The agent's task planner: individual transitions and invariants."""
 
-from __future__ import annotations
-
 import base64
 import json
 

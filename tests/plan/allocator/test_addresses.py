@@ -1,7 +1,5 @@
 """Address allocation and release, and the resulting network tables."""
 
-from __future__ import annotations
-
 from dataclasses import replace as replace_plan
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes' ingress addresses: older clusters have only 253, and any join token holder can create nodes."""
 
-from __future__ import annotations
-
 from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.specs import SECOND

@@ -1,7 +1,5 @@
 """Standalone containers: attachment, service discovery and cleanup."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.model.commands import AttachContainer, DetachContainer, LeaveCluster, RemoveNetwork

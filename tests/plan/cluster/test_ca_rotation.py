@@ -1,7 +1,5 @@
 """The phases of a root CA rotation, who is waited for, and what is refused."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Explanations and progress: reasons, counts, and whether the suggested remedy works."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """What is said first when nothing serves a host, and which task is blamed for a failure."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Hostnames that several nodes share."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.model.errors import InvalidArgument

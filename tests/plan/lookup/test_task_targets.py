@@ -1,7 +1,5 @@
 """Which task a reference of exec, cp or port-forward means."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

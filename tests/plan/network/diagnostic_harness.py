@@ -1,7 +1,5 @@
 """Three healthy nodes with a service on a network, and their diagnostic reports."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.network.diagnostics import Finding, NodeReport

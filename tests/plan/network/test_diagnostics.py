@@ -2,8 +2,6 @@
 none.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import NodeState, TaskState

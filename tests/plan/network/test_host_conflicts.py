@@ -1,7 +1,5 @@
 """What hosts use: validation of their reports, allocation around it, warnings and diagnostics."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

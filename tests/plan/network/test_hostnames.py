@@ -1,7 +1,5 @@
 """Task hostnames in network tables must match `hostname` in the container, so that it resolves."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Key rotation for encrypted networks: schedule, secrecy and distribution."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace

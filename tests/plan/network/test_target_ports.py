@@ -1,7 +1,5 @@
 """While an update changes a target port, each task is reached on the port from its own spec."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Failure detection: a node is marked down quickly if its host is dead, and later if it answers probes."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Parts of a spec that allow only one of a service's tasks on a node."""
 
-from __future__ import annotations
-
 from tests.plan.harness import GIB
 
 HOST_PORT = {"EndpointSpec": {"Ports": [{"TargetPort": 80, "PublishedPort": 80, "PublishMode": "host"}]}}

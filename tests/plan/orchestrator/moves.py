@@ -1,7 +1,5 @@
 """Services whose tasks the planner moves, and the steps that carry out a move."""
 
-from __future__ import annotations
-
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.pipeline import reconcile

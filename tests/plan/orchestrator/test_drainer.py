@@ -1,7 +1,5 @@
 """Drains and evictions move running tasks in their service's update order and parallelism."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

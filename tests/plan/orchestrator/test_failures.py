@@ -1,7 +1,5 @@
 """Crash loop detection, as `explain` shows it."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.model.commands import CreateService

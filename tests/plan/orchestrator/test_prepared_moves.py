@@ -1,7 +1,5 @@
 """A planned move stops a task only when its replacement can run."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.model.lifecycle import TaskState

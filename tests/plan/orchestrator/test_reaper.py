@@ -1,7 +1,5 @@
 """Task reaper: history retention and deletion."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.model.commands import UpdateService

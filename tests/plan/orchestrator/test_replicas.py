@@ -1,7 +1,5 @@
 """Scaling, removal, history, and global services."""
 
-from __future__ import annotations
-
 import json
 
 from swarmpy.model.lifecycle import NodeState, TaskState

@@ -1,7 +1,5 @@
 """Restart supervisor and task promotion."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

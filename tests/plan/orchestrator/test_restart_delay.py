@@ -1,7 +1,5 @@
 """A replacement that is rejected during its restart delay is not replaced until the delay has elapsed."""
 
-from __future__ import annotations
-
 from swarmpy.model.lifecycle import TaskState
 from tests.plan.harness import PlanHarness, make_node, spec
 

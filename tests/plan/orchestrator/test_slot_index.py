@@ -1,7 +1,5 @@
 """Incrementally maintained slot, update and pending indexes must equal ones rebuilt from scratch."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace

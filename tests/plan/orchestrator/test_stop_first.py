@@ -1,7 +1,5 @@
 """A start-first update stops first in a slot that only its own old task blocks."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.model.lifecycle import TaskState

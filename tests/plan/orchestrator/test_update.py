@@ -1,7 +1,5 @@
 """Rolling updates, step by step."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

@@ -1,7 +1,5 @@
 """Updates that span several plans: every committed prefix of a plan must be consistent."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.model.lifecycle import TaskState

@@ -1,7 +1,5 @@
 """Node loss during an update must neither stall it nor count tasks that never ran as successes."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.model.lifecycle import NodeState, TaskState

@@ -1,7 +1,5 @@
 """A stop-first update stops no task before the new image is on the node of its replacement."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.model.lifecycle import NodeState, Role, TaskState

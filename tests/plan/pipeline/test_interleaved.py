@@ -4,8 +4,6 @@ The leader commits new commands and a prefix of its plan in one batch, then plan
 batch is lost because another leader's entry wins. Commands are random, with one seed per run.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterable

@@ -7,8 +7,6 @@
   until the first.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from dataclasses import replace

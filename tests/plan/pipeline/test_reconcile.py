@@ -1,7 +1,5 @@
 """End-to-end behaviour of a single pass of the reconciliation pipeline."""
 
-from __future__ import annotations
-
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Service
 from swarmpy.plan.pipeline import reconcile

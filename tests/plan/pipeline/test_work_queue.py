@@ -1,7 +1,5 @@
 """Work queues and timers keep the order of a full plan and visit each service only a few times."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from hypothesis import given

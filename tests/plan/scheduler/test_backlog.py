@@ -4,8 +4,6 @@ Cost is measured in Python function calls, which are independent of machine load
 loops over one group's tasks; tests/bench/scheduler.py measures time.
 """
 
-from __future__ import annotations
-
 import cProfile
 
 import pytest

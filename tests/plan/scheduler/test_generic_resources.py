@@ -1,7 +1,5 @@
 """Generic resources: assignment to tasks, and exposure to the container."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.agent.description import describe_node

@@ -2,8 +2,6 @@
 scheduler.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 

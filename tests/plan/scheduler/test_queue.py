@@ -1,7 +1,5 @@
 """PriorityQueue yields its members in priority order after any sequence of operations."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 from hypothesis import given

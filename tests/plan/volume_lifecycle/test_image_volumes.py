@@ -1,7 +1,5 @@
 """Warnings about volumes that only an image declares."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

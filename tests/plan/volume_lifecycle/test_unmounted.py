@@ -1,7 +1,5 @@
 """Warnings about databases that are in no mount."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """A three-node planner harness for volume tests. Every plan is checked against the planner's laws."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

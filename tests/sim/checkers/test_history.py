@@ -1,7 +1,5 @@
 """Tests of the two linearizability checkers, against each other and against known histories."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

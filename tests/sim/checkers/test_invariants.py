@@ -1,7 +1,5 @@
 """Each invariant detects the violation that it targets."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

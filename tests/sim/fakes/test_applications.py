@@ -1,7 +1,5 @@
 """The simulated Engine repeats health checks as Docker does, against a model of the application."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Tests of the simulated disk's durability model."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the simulated libnetwork, which connects containers through the driver before they run."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of the simulated load balancer: backend selection, fingerprints and injected failures."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Tests of the simulated RPC transport: errors, ordering, resets and partitions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

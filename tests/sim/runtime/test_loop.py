@@ -1,7 +1,5 @@
 """Tests of the virtual-time event loop: time, ordering, limits and processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 

@@ -1,7 +1,5 @@
 """A simulated cluster, its backup, and a spare machine to restore it on."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Coroutine

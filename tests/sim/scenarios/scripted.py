@@ -1,7 +1,5 @@
 """Runs a test's own steps against a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

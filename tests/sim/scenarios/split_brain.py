@@ -1,7 +1,5 @@
 """A simulated cluster that is split in two by `init --force-new-cluster` on a partitioned manager."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Node address changes, as scripted scenarios in a simulated cluster that must converge afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """A machine that starts with a copy of another node's state directory."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 

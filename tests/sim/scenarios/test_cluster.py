@@ -1,7 +1,5 @@
 """The cluster scenario under faults: formation, safety, convergence and deterministic replay."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The consensus scenario under faults: durability, agreement and deterministic replay."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.sim.faults.nemesis import REGISTRY

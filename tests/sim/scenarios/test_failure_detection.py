@@ -1,7 +1,5 @@
 """Failure detection: a dead host is marked down quickly, and a reachable one is given more time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Changing the heartbeat period while nodes have open sessions."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """A host that shuts down takes its tasks out of the load balancers and lets them stop, whatever its role."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import Counter

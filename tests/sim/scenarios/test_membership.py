@@ -1,7 +1,5 @@
 """Membership changes under faults, as scripted scenarios that must converge afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from typing import Any

@@ -1,7 +1,5 @@
 """Networking in the cluster scenario: checker coverage and regression seeds."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.sim.faults.nemesis import REGISTRY

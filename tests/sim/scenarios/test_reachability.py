@@ -1,7 +1,5 @@
 """Managers with outbound but no inbound connectivity, as scripted scenarios that must converge."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 

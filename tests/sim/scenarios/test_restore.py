@@ -1,7 +1,5 @@
 """Restoring a backup on a new machine, and pointing nodes at a manager's new address."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

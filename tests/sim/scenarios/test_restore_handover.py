@@ -1,7 +1,5 @@
 """A restore of a backup that predates what is running, under the invariants of `sim.checkers.restore`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -4,8 +4,6 @@ The two histories conflict, so single-cluster invariants do not apply. Instead, 
 must not be lost without an operator's action.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Coverage of the update workload: invariants are useful only if every update state is reached."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.sim.runs import quiet_logs

@@ -8,8 +8,6 @@ The core does no I/O and never waits. Its results go to the outbox, which the dr
 iteration's disk write. All calls must be made inside `with core.env:`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable
@@ -287,7 +285,7 @@ class Core(ReadIndexing):
         if kind == REGULAR:
             try:
                 return self.state_machine.apply(index, command[1:])
-            except (MemoryError, UnreadableEntryError):  # local failures: other members apply the entry
+            except MemoryError, UnreadableEntryError:  # local failures: other members apply the entry
                 raise
             except Exception as error:
                 logger.exception("state machine failed to apply entry: index=%d", index)

@@ -4,8 +4,6 @@ See D. Ongaro, "Consensus: Bridging Theory and Practice" (2014): 4.2.3 (disrupti
 (check-quorum), 9.6 (pre-vote) and 3.10 (leadership transfer).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Any
 

@@ -6,8 +6,6 @@ The peer may run a newer version. Unknown message types (`is_unknown_type`) and 
 a newer version may add them but must not depend on their delivery.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

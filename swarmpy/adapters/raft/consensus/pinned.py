@@ -4,8 +4,6 @@ The overrides depend on name-mangled methods of one exact source file. The repla
 pickle, journal, poller) must not affect other users of the library in the process.
 """
 
-from __future__ import annotations
-
 import hashlib
 import importlib.util
 import sys

@@ -4,8 +4,6 @@ The read index covers every write that was acknowledged before the read arrived.
 applied. See Ongaro, "Consensus: Bridging Theory and Practice" (2014), 6.4.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -4,8 +4,6 @@ See Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" 
 control follows etcd's raft (probe, replicate, snapshot).
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

@@ -3,8 +3,6 @@
 Creating, decoding and storing a snapshot is slow, so the driver does that in the background.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ pysyncobj's `otherNodes` are the other voters, which count toward a quorum. Its 
 learners, which receive entries but do not count.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -10,8 +10,6 @@ a written sector does only by coincidence. Any other damage may affect acknowled
 and is never truncated away.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ Every change is also queued as a record, so that one iteration's changes become 
 addresses entries by list position, not by log index, and expects (bytes, index, term) tuples.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, overload
 

@@ -4,8 +4,6 @@ A snapshot can be 100 MB, and copying that in one call would stall the event loo
 chunks and read through memory views.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -12,8 +12,6 @@ Snapshots are stored as `snapshot/<index>.img`. A generation names the snapshot 
 made durable first.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Handlers for `swarmpy backup`, `restore` and `node reconnect`. The daemon does the cryptography."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """Reads a backup's passphrase from a file, stdin or the terminal; never from the command line."""
 
-from __future__ import annotations
-
 import base64
 import getpass
 import sys

@@ -1,7 +1,5 @@
 """The request and the report of a cluster's restore, whether from a backup file or from a snapshot."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from typing import Any

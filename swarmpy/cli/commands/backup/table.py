@@ -1,7 +1,5 @@
 """Command definitions for `swarmpy backup` and `swarmpy restore`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.swarm.table import ADDRESS_FLAGS, AVAILABILITY
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, DURATION, STRING

@@ -1,7 +1,5 @@
 """Handlers for `swarmpy context create`, `ls`, `rm` and `use`. None of them contacts a daemon."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

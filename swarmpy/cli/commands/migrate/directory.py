@@ -1,7 +1,5 @@
 """Writing a private directory completely or not at all."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Read-only client for the Docker API at a DOCKER_HOST address. It can send only GET requests."""
 
-from __future__ import annotations
-
 import json
 import os
 import ssl
@@ -97,7 +95,7 @@ def _tcp_connection(address: str) -> HTTPConnection:
         if os.environ.get("DOCKER_TLS_VERIFY") or os.environ.get("DOCKER_TLS"):
             return HTTPSConnection(url.hostname, url.port or 2376, timeout=REQUEST_TIMEOUT, context=_tls())
         return HTTPConnection(url.hostname, url.port or 2375, timeout=REQUEST_TIMEOUT)
-    except (ValueError, HTTPException):
+    except ValueError, HTTPException:
         raise _invalid(address) from None
 
 

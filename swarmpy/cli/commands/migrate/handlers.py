@@ -1,7 +1,5 @@
 """`swarmpy import`: read a cluster, convert it, and write the files."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

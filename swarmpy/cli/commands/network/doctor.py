@@ -3,8 +3,6 @@
 Exits 1 if there are problems and 0 otherwise. Drift that was already repaired is not a problem.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.format.output import echo_lines, echo_verbatim

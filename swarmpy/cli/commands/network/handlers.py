@@ -4,8 +4,6 @@ The daemon treats a network with driver overlay or scope swarm as a cluster netw
 the Engine.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from typing import Any

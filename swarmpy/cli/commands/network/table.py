@@ -1,7 +1,5 @@
 """Command definitions for `swarmpy network`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.common_flags import FILTERS, FORMAT
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, FILTER, INT, LABELS, LIST, MAP, STRING, STRINGS, choice

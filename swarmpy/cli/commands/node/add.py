@@ -1,7 +1,5 @@
 """`swarmpy node add`: install this swarmpy on other machines over ssh, and join them to the cluster."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import sys

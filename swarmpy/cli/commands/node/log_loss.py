@@ -1,7 +1,5 @@
 """Warnings about the log history that would be lost with a node."""
 
-from __future__ import annotations
-
 import sys
 import time
 

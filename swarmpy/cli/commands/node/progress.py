@@ -1,7 +1,5 @@
 """Progress display for `node update --wait`: follows the tasks that the update moves off the node."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The columns of `node ls` that show what each host uses."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

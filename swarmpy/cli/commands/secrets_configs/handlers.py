@@ -1,7 +1,5 @@
 """Handlers shared by `swarmpy secret` and `swarmpy config`."""
 
-from __future__ import annotations
-
 import base64
 import sys
 from functools import partial

@@ -1,7 +1,5 @@
 """Command definitions for `swarmpy secret` and `swarmpy config`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.common_flags import FILTERS, FORMAT, INSPECT_FLAGS, QUIET_IDS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, LABELS, STRING, choice

@@ -1,7 +1,5 @@
 """`swarmpy service promote | abort | pause | resume`."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`swarmpy service create`: build a service spec from flags, as the docker CLI does."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """`swarmpy service run` and `service runs`: start a job now, and list a scheduled job's runs."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`--depends-on` and its `-add` and `-rm` forms, and waiting for a service that dependencies hold."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.parser.definitions import CommandError, FlagType, ParsedArgs

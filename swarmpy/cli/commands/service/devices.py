@@ -1,7 +1,5 @@
 """`--device`, `--device-cgroup-rule` and `--privileged`, which are shorthand for container labels."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.service.spec import Spec, get_field, set_field
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.model.labels import devices

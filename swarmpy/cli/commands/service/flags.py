@@ -4,8 +4,6 @@ A flag with a `field` sets that spec field in both commands. List flags of creat
 `--X-rm` in update.
 """
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.service.label_flags import LABEL_FLAGS
 from swarmpy.cli.commands.service.list_flags import LIST_FLAGS
 from swarmpy.cli.parser.definitions import Flag, FlagType

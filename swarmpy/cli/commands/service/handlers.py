@@ -1,7 +1,5 @@
 """Handlers for `swarmpy service ls`, `inspect`, `ps`, `rm`, `scale` and `rollback`."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ In Docker, the client pins digests, not the server. The image is looked up throu
 is created, and its digest and platforms are stored in the spec.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Flags of `service create` and `service update` that are shorthand for a service label."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.commands.service.dependencies import apply_dependency_flags

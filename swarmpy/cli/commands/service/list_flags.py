@@ -1,7 +1,5 @@
 """List-valued service flags. Each row yields `--X` for create, and `--X-add` and `--X-rm` for update."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.service.dependencies import DEPENDENCIES
 from swarmpy.cli.commands.service.routes import ROUTES
 from swarmpy.cli.parser import structured_values

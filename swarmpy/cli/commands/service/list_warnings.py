@@ -4,8 +4,6 @@ The edits follow the docker CLI, surprises included. The warnings come from comp
 before and after them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any

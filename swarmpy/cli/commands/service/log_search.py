@@ -1,7 +1,5 @@
 """`--since`, `--until` and `--grep`, with which every `logs` command also searches the history."""
 
-from __future__ import annotations
-
 import re
 
 from swarmpy.cli.format.human import escape_control

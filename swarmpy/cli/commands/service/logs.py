@@ -4,8 +4,6 @@ Each frame from the daemon is an 8-byte header (stream, length) followed by a me
 the message starts with its node, service and task IDs.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterable, Iterator

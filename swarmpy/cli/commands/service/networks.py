@@ -1,7 +1,5 @@
 """Service network attachments. Like the docker CLI, resolves names to IDs before sending the spec."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field

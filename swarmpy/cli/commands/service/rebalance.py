@@ -1,7 +1,5 @@
 """`swarmpy service rebalance`: even out the tasks of services across nodes, and follow the moves."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """`swarmpy service restart`: replace the tasks of services with a rolling update that changes no setting."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.commands.service.waiting.outcome import paused_update_warning

@@ -1,7 +1,5 @@
 """`--route` and its `-add` and `-rm` forms, and the cluster's `--route-*` settings."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from swarmpy.cli.parser.definitions import CommandError, Flag, FlagType, ParsedArgs

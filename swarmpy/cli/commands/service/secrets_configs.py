@@ -1,7 +1,5 @@
 """The --secret and --config service flags. Names are resolved to IDs before the spec is sent."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field

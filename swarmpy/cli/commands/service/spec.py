@@ -1,7 +1,5 @@
 """Helpers that apply flags to service and cluster specs: dotted paths, defaults and zero values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

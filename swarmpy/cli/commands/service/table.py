@@ -1,7 +1,5 @@
 """Command definitions for `swarmpy service`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.common_flags import FILTERS, FORMAT, INSPECT_FLAGS, PS_FLAGS, QUIET_IDS
 from swarmpy.cli.commands.service.flags import DETACH, QUIET, create_flags, update_flags
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag

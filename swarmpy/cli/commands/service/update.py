@@ -3,8 +3,6 @@
 Fields that no flag changes are written back as read, including fields unknown to this version.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from typing import Any

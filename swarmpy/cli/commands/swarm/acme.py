@@ -1,7 +1,5 @@
 """The `--acme-*` flags of `init` and `swarm update`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from swarmpy.cli.parser.definitions import ParsedArgs

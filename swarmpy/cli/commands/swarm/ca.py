@@ -1,7 +1,5 @@
 """Handler for `swarmpy swarm ca`: shows the root certificate, or rotates it and follows the progress."""
 
-from __future__ import annotations
-
 import io
 import sys
 import time

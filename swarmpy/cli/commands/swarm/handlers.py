@@ -1,7 +1,5 @@
 """Handlers for `swarmpy init`, `join`, `join-token`, `leave` and `swarm update`."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The `--api-*` flags of `init` and `swarm update`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client

@@ -1,7 +1,5 @@
 """The flags of `swarm init` and `swarm update` for the cluster's settings and its default log driver."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.parser.definitions import CommandError, Flag, ParsedArgs

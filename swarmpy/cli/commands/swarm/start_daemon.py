@@ -4,8 +4,6 @@ Uses the systemd unit if it is installed. Otherwise `swarmpy daemon` is started 
 log file. Requires root, because the daemon configures host networking.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

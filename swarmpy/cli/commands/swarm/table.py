@@ -1,7 +1,5 @@
 """Command definitions for `swarmpy swarm`. `init`, `join`, `join-token` and `leave` are also top-level."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from swarmpy.cli.commands.service.routes import SETTING_FLAGS

@@ -1,7 +1,5 @@
 """The `--underlay` and `--wireguard-*` flags of `init` and `swarm update`, and the tunnel after `join`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress

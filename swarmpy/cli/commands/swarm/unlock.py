@@ -1,7 +1,5 @@
 """Handlers for `swarmpy swarm unlock` and `swarm unlock-key`."""
 
-from __future__ import annotations
-
 import getpass
 import sys
 
@@ -36,7 +34,7 @@ def _read_key() -> str:
         return decode_text(sys.stdin.buffer.readline(MAX_LINE_BYTES), "<stdin>").strip()
     try:
         return getpass.getpass("Enter unlock key: ").strip()
-    except (EOFError, UnicodeError):
+    except EOFError, UnicodeError:
         return ""
 
 

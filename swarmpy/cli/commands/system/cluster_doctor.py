@@ -1,7 +1,5 @@
 """`swarmpy doctor --cluster`: print a manager's report on the whole cluster."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from typing import Any

@@ -3,8 +3,6 @@
 Their modules are imported lazily to keep other commands fast.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs

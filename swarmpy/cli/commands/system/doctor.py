@@ -1,7 +1,5 @@
 """`swarmpy doctor`: check this host and its node, before or after it joins a cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
@@ -72,7 +70,7 @@ def _remote_findings(host: str) -> list[checks.Finding]:
             checks.Finding(*(item[key] for key in ("check", "status", "message", "fix")))
             for item in report["findings"]
         ]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise command.swarmpy_failure(machine, ssh.returncode) from None
 
 

@@ -1,7 +1,5 @@
 """`swarmpy events`: print the cluster's events in the format of `docker events`."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys
@@ -61,7 +59,7 @@ def parse_time(flag: str, text: str, now: int) -> int:
         pass  # not a duration; try a timestamp
     try:
         whole = int(datetime.fromisoformat(text).replace(microsecond=0).timestamp())
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise CommandError(
             f'invalid value for "{flag}": "{text}" is not a timestamp (2030-01-02T13:23:37Z), a Unix time or '
             "a duration (42m)"

@@ -4,8 +4,6 @@ Shows the summary, what each task is waiting for, each node's verdict and the sm
 Unknown fields from a newer daemon are printed as JSON.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.format.human import capitalize, human_duration

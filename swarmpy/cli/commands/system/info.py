@@ -1,7 +1,5 @@
 """`swarmpy info`: this node's cluster status. For Engine details, use `docker info` on the same socket."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.format.human import go_duration

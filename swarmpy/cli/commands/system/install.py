@@ -1,7 +1,5 @@
 """`swarmpy install` and `uninstall`: inspect the host, plan the changes and apply them."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import sys

@@ -1,7 +1,5 @@
 """`swarmpy stats`: the resource usage of tasks on all nodes, once or as a table that refreshes."""
 
-from __future__ import annotations
-
 import io
 import shutil
 import sys

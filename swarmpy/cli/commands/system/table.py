@@ -1,7 +1,5 @@
 """Command definitions for the top-level commands that belong to no group."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.common_flags import FILTERS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, DURATION, LIST, STRING, UINT, choice

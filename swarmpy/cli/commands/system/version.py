@@ -1,7 +1,5 @@
 """`swarmpy version`: the versions of the client, the daemon, its Engine and, if they differ, the nodes."""
 
-from __future__ import annotations
-
 import platform
 from collections import defaultdict
 from typing import Any

@@ -5,8 +5,6 @@ target. `tarfile`'s own filters check resolved paths instead: they reject the ab
 images are full of, and have been bypassed (CVE-2025-4517).
 """
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Requests that need a connection of their own: upgrades, and archives with their headers."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Iterator
@@ -73,7 +71,7 @@ def api_error(status: int, data: bytes) -> ApiError:
     """Return the error that a response's body describes."""
     try:
         return ApiError(status, str(json.loads(data)["message"]))
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return ApiError(status, data.decode(errors="replace").strip() or f"status {status}")
 
 

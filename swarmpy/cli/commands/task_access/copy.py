@@ -1,7 +1,5 @@
 """Handler for `swarmpy cp`. It follows the rules of `docker cp`, and uses Docker's archive routes."""
 
-from __future__ import annotations
-
 import base64
 import io
 import json
@@ -83,7 +81,7 @@ def _parse_stat(response: HTTPResponse) -> _Stat:
         found = json.loads(base64.b64decode(response.getheader("X-Docker-Container-Path-Stat", "")))
         link = str(found["linkTarget"]) if found["mode"] & _GO_SYMLINK else ""
         return _Stat(bool(found["mode"] & _GO_DIRECTORY), link, int(found["size"]))
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise CommandError("the task's node sent a malformed description of the path") from None
 
 
@@ -191,7 +189,7 @@ class _Copy:
 def _read(response: HTTPResponse) -> Iterator[bytes]:
     try:
         yield from iter(lambda: response.read1(CHUNK_BYTES), b"")
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         raise CommandError("the copy is incomplete: lost the connection to the task; try again") from None
 
 

@@ -1,7 +1,5 @@
 """Handler for `swarmpy exec`. It uses Docker's exec routes, which the manager relays to the task's node."""
 
-from __future__ import annotations
-
 import os
 import queue
 import select

@@ -1,7 +1,5 @@
 """Handler for `swarmpy port-forward`. The task is chosen per connection, which follows replacements."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

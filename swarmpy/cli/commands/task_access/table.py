@@ -1,7 +1,5 @@
 """Command definitions for `swarmpy exec`, `cp` and `port-forward`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import ADDRESSES, BOOL, ENV_VARS, STRING
 

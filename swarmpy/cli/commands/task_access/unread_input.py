@@ -1,7 +1,5 @@
 """The warning of `exec` and `run` about input that the command does not get, because -i is missing."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import stat

@@ -1,7 +1,5 @@
 """Handlers for `swarmpy volume ls`, `inspect`, `rm` and `use`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.format.human import escape_control, format_bytes, natural_sort_key, time_ago

@@ -1,7 +1,5 @@
 """Progress of volume transfers on stderr: one updating line on a terminal, otherwise occasional lines."""
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """Handlers for `swarmpy volume move`, `export` and `import`, and for `node update --move-volumes`."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The file from which a node takes part in its floating addresses after a boot without a leader."""
 
-from __future__ import annotations
-
 import logging
 
 from swarmpy.agent.journal import DIRECTORY, add_checksum, verify_checksum

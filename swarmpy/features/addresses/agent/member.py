@@ -1,7 +1,5 @@
 """Supervises the node's VRRP instance for one address, and sets its priority from the node's health."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

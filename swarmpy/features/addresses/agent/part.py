@@ -1,7 +1,5 @@
 """Runs a `Member` for each floating address of the node. A node without one imports nothing more."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """The API's checks and descriptions of DNS names."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from swarmpy.api.context import ApiContext

@@ -1,7 +1,5 @@
 """The API's checks and descriptions of floating addresses."""
 
-from __future__ import annotations
-
 from msgspec.structs import asdict, replace
 
 from swarmpy.api.context import ApiContext

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/addresses`: the floating addresses and DNS names through which visitors reach the cluster."""
 
-from __future__ import annotations
-
 import ipaddress
 
 from aiohttp import web

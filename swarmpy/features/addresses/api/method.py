@@ -1,7 +1,5 @@
 """What the handlers need from each of the two methods of leading visitors to a live node."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 import msgspec

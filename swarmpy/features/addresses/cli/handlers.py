@@ -1,7 +1,5 @@
 """The handlers for `swarmpy address`."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 from urllib.parse import quote

@@ -4,8 +4,6 @@ Each change is preceded by a commit. That records the addresses as the cluster's
 stops a leader that has been deposed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import dataclass

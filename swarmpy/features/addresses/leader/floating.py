@@ -1,7 +1,5 @@
 """Sends each node its floating addresses, and records the nodes' reports. The leader elects no holder."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Sequence

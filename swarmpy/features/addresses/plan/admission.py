@@ -1,7 +1,5 @@
 """Admission of the commands that floating addresses and DNS names have in common."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model import commands as c

@@ -1,7 +1,5 @@
 """The risk that a route's host resolves straight to nodes, and that nothing would take a dead one out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from swarmpy.features.addresses.plan.public_addresses import public_addresses

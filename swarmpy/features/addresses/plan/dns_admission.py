@@ -1,7 +1,5 @@
 """What a DNS name needs of the cluster, and the command by which the leader records its status."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.addresses.plan.admission import require_address

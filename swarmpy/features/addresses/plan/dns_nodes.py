@@ -1,7 +1,5 @@
 """Judges which nodes a name may lead to, from the cluster state and the answers of their health paths."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """What is wrong with the records of DNS names, according to the status that the leader has stored."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from swarmpy.features.addresses.plan.dns_nodes import eligible_nodes, is_leaving

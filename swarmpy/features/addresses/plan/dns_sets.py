@@ -3,8 +3,6 @@
 Two rules hold whatever happens to the nodes: a set is never emptied, and only owned addresses are removed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A standby takes the address only from a holder with a lower priority. Equally he
 the address stays where it is, and it has a holder even if every node is unhealthy.
 """
 
-from __future__ import annotations
-
 from swarmpy.model.network.floating import Assignment, Survey
 
 OK = "ok"

@@ -1,7 +1,5 @@
 """Whether the cluster may claim a floating address, judged by the nodes' surveys of their networks."""
 
-from __future__ import annotations
-
 import ipaddress
 import zlib
 from collections.abc import Mapping

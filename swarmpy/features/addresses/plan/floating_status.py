@@ -1,7 +1,5 @@
 """Whether a floating address works, and the likely cause if it does not."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

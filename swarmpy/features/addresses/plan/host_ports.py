@@ -1,7 +1,5 @@
 """Ports with `mode=host`, which answer on a floating address only while its holder has the task."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.features.addresses.plan.members import members_of

@@ -1,7 +1,5 @@
 """The nodes that share a floating address: what each is sent, and the record of what each reports."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The addresses at which visitors reach a node, and the node label that sets them."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 
 from swarmpy.model.commands import AnyCommand

@@ -1,7 +1,5 @@
 """What addresses add to the cluster's rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from swarmpy.features.addresses.plan import (

@@ -1,7 +1,5 @@
 """What the leader needs to maintain DNS records: the provider's API, and the nodes' health path."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """The interface to a node's VRRP instances and to the networks that they run on."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, Protocol
 
 from swarmpy.model.network.floating import Assignment, Survey

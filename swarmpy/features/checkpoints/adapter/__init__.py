@@ -1,7 +1,5 @@
 """The copies on disk, and what the kernel and the Engine know about access to a container."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -4,8 +4,6 @@ There it is on the right file system for a rename, no container or `docker volum
 Engine deletes it with the volume. A replicated volume is a mount on `_data`, so its copy is not replicated.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Sequence
@@ -49,7 +47,7 @@ class DirectoryCopies:
         with volume_errors(f"read the checkpoint of volume {volume.name}"):
             try:
                 return decoding.from_json(await asyncio.to_thread(path.read_bytes), CopyRecord)
-            except (FileNotFoundError, msgspec.MsgspecError):
+            except FileNotFoundError, msgspec.MsgspecError:
                 return None
 
     async def write(self, volume: LocalVolume, record: CopyRecord) -> None:

@@ -4,8 +4,6 @@ The events are read from the Engine's buffer instead of a stream, which may drop
 reading must contain the last event of the one before. An overflow or a restart of the Engine breaks that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any, Self

@@ -5,8 +5,6 @@ creation, but include the loopback interface, which readiness probes and health 
 count only until an nftables counter that leaves it out is in place. All methods block.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import suppress

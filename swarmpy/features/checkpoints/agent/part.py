@@ -1,7 +1,5 @@
 """Serves the leader's steps, and tells each trial what the agent does with its tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ A copy counts only while its record says that it is complete. A restore first re
 so that a second attempt can tell whether the first got that far. Once one volume is back, all must follow.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, suppress
 from functools import partial

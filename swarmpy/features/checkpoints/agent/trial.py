@@ -1,7 +1,5 @@
 """The time in which a new version runs on copied data, and no client is known to have reached it."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarmpy.features.checkpoints.port import AccessMonitor

@@ -1,7 +1,5 @@
 """The handler for `swarmpy service restore`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.service.waiting.rollout import wait_for_services
 from swarmpy.cli.commands.volumes.transfer import follow
 from swarmpy.cli.format.output import echo

@@ -1,7 +1,5 @@
 """The command that joins the group `swarmpy service`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.parser.definitions import Command, Flag
 from swarmpy.cli.parser.values import BOOL
 

@@ -1,7 +1,5 @@
 """Admission of the leader's commands on checkpoints, and what checkpoints add to all other commands."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.checkpoints.plan import exposure, lifecycle, scope, steps

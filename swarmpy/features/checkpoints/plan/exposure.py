@@ -4,8 +4,6 @@ They are recorded in the Raft entry that opens them, so no change of leader and 
 one. A checkpoint with such a `reason` is never put back unasked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The changes of a checkpoint's phase that follow from the cluster state, without asking its node."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """What notifications, `doctor` and `explain` say about checkpoints."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

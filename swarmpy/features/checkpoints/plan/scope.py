@@ -1,7 +1,5 @@
 """Which volumes of a service get a checkpoint, and the record with which one begins."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 from swarmpy.model import ids

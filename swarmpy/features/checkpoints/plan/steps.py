@@ -1,7 +1,5 @@
 """What a checkpoint's node has to do next, and what follows from its answer."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.checkpoints.plan import exposure, lifecycle

@@ -1,7 +1,5 @@
 """Which release a rollback with data returns to, from which snapshot, and which volumes it leaves."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Collection, Iterator, Sequence
 

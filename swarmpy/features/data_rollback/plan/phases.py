@@ -4,8 +4,6 @@ No volume changes before `replacing`. From then on the services stay halted unti
 or has its earlier data again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from urllib.parse import quote
 

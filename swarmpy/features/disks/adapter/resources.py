@@ -1,7 +1,5 @@
 """`ProcResources`: the host's use of CPU, memory and disks, from /proc and statvfs."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

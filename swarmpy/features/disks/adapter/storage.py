@@ -1,7 +1,5 @@
 """`DockerStorage`: lists and removes the Engine's images and build cache. Nothing is ever forced."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Mapping

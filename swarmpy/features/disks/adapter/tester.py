@@ -1,7 +1,5 @@
 """`FileTester`: test writes to the file systems of swarmpy's state and of the Engine's data."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Mapping, Sequence

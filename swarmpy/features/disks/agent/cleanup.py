@@ -1,7 +1,5 @@
 """The stream handlers that report a node's use and free its disk (model/streams/disks.py)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator

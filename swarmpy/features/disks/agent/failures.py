@@ -1,7 +1,5 @@
 """Reports the node condition DISK_FAILURE while test writes to one of the node's disks fail or hang."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial

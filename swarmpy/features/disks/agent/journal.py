@@ -1,7 +1,5 @@
 """The file in which an agent keeps its image ledger and the state of its disks."""
 
-from __future__ import annotations
-
 import logging
 
 import msgspec

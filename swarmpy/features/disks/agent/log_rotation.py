@@ -4,8 +4,6 @@ The Engine's API does not tell its default options. It merges them into each new
 from one that is created for that purpose, once for each run of the Engine, and never started.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress

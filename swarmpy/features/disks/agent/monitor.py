@@ -1,7 +1,5 @@
 """Measures the host, reports changes of its disks' state, and keeps the ledger of swarmpy's images."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable

@@ -1,7 +1,5 @@
 """Connects the disk monitor, the cleanup and log rotation to an agent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager

@@ -1,7 +1,5 @@
 """Handlers for `swarmpy system df` and `prune`."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """Command definitions for `swarmpy system`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, choice
 

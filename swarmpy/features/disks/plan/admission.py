@@ -1,7 +1,5 @@
 """Admission of the expiry of pushed images."""
 
-from __future__ import annotations
-
 from swarmpy.features.disks.plan import needs
 from swarmpy.model.commands import ExpireImages, Result
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration

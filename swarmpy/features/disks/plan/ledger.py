@@ -4,8 +4,6 @@ The Engine cannot label an image that it has pulled, so the record is the only p
 not in it belongs to a user. The exception is the tag of pushed images, which only swarmpy writes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 

@@ -1,7 +1,5 @@
 """Limits on the logs of tasks: which containers get rotation, and which services have none."""
 
-from __future__ import annotations
-
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import LogDriver

@@ -1,7 +1,5 @@
 """The images that nodes must keep, and the pushed images that the managers need no longer."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """Reduces a node's disk figures to a coarse state, with hysteresis, because each change is a Raft write."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarmpy.model.disks import FILLING, FULL, INODES, SPACE, DiskPressure

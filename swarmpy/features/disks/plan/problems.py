@@ -1,7 +1,5 @@
 """Disks that are filling, and the settings that let them fill."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.features.disks.plan import logs

@@ -1,7 +1,5 @@
 """The git program in its sandbox, registries, and the Engine's builder."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """`EngineBuilder`: checks a recipe's base images, gives it to one of two builders, and watches the disks."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

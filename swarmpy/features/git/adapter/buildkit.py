@@ -1,7 +1,5 @@
 """`BuildKit`: builds with the Engine's BuildKit, in a cgroup with limits and under a source policy."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

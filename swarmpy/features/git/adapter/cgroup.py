@@ -4,8 +4,6 @@ BuildKit writes to the cgroup file system itself, whichever driver the Engine us
 beside systemd's slices, and not in one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

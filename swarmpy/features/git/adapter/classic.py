@@ -3,8 +3,6 @@
 It has no entitlements, SSH agents, cache mounts or frontends that a Dockerfile could ask for.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import secrets

@@ -1,7 +1,5 @@
 """Unpacks a build's context for buildx. In an archive, our Dockerfile would be among the files to COPY."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import tarfile

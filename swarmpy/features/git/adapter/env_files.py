@@ -3,8 +3,6 @@
 Messages name variables and files, never values.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 

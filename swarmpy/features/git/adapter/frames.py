@@ -1,7 +1,5 @@
 """The frames that the daemon and its sandboxes exchange. Each begins with its length."""
 
-from __future__ import annotations
-
 import struct
 import sys
 

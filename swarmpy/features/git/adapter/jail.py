@@ -4,8 +4,6 @@ Nothing of the host is writable in it, and all that it holds disappears with the
 OSError.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import resource

@@ -1,7 +1,5 @@
 """Loads a commit's Compose files as `stack deploy --build` does. It runs only inside the sandbox."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

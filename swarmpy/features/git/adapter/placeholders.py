@@ -1,7 +1,5 @@
 """Finds what a checkout has only in name: submodules, and the files of Git LFS. It runs in the sandbox."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

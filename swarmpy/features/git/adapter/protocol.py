@@ -4,8 +4,6 @@ The daemon sends a `Request` and gets a `Reply`. It may then send the index of a
 gets its context in frames, the last of which is empty.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from swarmpy.features.git.plan.remotes import Listing

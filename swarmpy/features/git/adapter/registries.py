@@ -1,7 +1,5 @@
 """`EngineRegistries`: asks registries for digests, with the mirrors and exceptions of the local Engine."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re
@@ -114,7 +112,7 @@ async def _ask(session: aiohttp.ClientSession, url: str, auth: str) -> TagLookup
         return _refusal(error.status, has_login=bool(auth))
     except aiohttp.ClientSSLError:
         return TagLookup(error="the TLS handshake failed", is_down=True)
-    except (aiohttp.ClientConnectionError, TimeoutError):
+    except aiohttp.ClientConnectionError, TimeoutError:
         return TagLookup(error=f"no answer from {urlsplit(url).netloc}", is_down=True)
     except _FAILURES:
         return TagLookup(error="the answer has no digest")

@@ -4,8 +4,6 @@ As a program, it answers a `GitRepository` with its `Listing`. It leaves out the
 would be most of a poll's cost.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

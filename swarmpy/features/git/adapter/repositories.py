@@ -1,14 +1,11 @@
 """`GitRepositories`: starts a sandbox for each poll (remote.py) and each checkout (sandbox.py)."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -26,7 +23,6 @@ from swarmpy.model.objects import GitRepository
 LIST_TIMEOUT = 45.0
 CHECKOUT_TIMEOUT = 600.0
 _EXHAUSTED = f"it ran out of its {MAX_DATA_BYTES >> 20} MiB of memory or {CPU_SECONDS} s of CPU time"
-T = TypeVar("T")
 
 
 class _Sandbox:
@@ -53,7 +49,7 @@ class _Sandbox:
             cause = lines[-1][:300] if lines else _EXHAUSTED
             raise InvalidArgument(f"the process that reads the repository failed: {cause}") from None
 
-    async def ask(self, request: Request | GitRepository, reply: type[T], timeout: float) -> T:
+    async def ask[T](self, request: Request | GitRepository, reply: type[T], timeout: float) -> T:
         self.send(msgspec.json.encode(request))
         try:
             async with asyncio.timeout(timeout):

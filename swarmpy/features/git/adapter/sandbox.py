@@ -5,8 +5,6 @@
 3. The loader reads them. Its root directory holds nothing else but the list of time zones.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import shutil

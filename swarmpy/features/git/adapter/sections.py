@@ -1,7 +1,5 @@
 """Checks a commit's `build` sections, and hashes the files that they read. It runs in the sandbox."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import posixpath

@@ -1,7 +1,5 @@
 """Describes a commit's bind sources for the planner. It runs in the sandbox."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The advice for a commit without a usable Compose file at its root. It runs in the sandbox."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Puts the routes of `stack follow --route` into a loaded project. It runs in the sandbox."""
 
-from __future__ import annotations
-
 from swarmpy import compose
 from swarmpy.compose import routes as file_routes
 from swarmpy.compose.errors import message, quote

@@ -5,8 +5,6 @@ masked, and come from most packages, so their fixed parts are read from the code
 that is not found there stays masked.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from functools import lru_cache

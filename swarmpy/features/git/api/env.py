@@ -1,7 +1,5 @@
 """`/swarmpy/v1/stacks/{name}/env`: the stored variables of a followed stack."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

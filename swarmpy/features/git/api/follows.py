@@ -1,7 +1,5 @@
 """`/swarmpy/v1/stacks/{name}/follow`, `/builds` and the webhook. No reply has a key, token or variable."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Loads a commit with new variables or routes before they are stored, so that a refusal changes nothing."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.git.plan import status, variables

@@ -1,7 +1,5 @@
 """`swarmpy stack env ls | set | unset`: the stored variables of a followed stack."""
 
-from __future__ import annotations
-
 import base64
 import posixpath
 from typing import Any

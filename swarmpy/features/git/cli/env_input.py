@@ -1,7 +1,5 @@
 """Reads the variables to store from the user's files. The path "-" is standard input."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """The handlers of the commands for followed stacks."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import Any

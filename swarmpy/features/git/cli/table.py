@@ -1,7 +1,5 @@
 """The commands that join `swarmpy stack`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.common_flags import FORMAT
 from swarmpy.cli.parser.definitions import Command, Flag
 from swarmpy.cli.parser.values import BOOL, BYTES, DECIMAL, DURATION, LIST, STRING, STRINGS, UINT

@@ -1,7 +1,5 @@
 """Provides the images of a commit's `build` sections: the unchanged ones, and new ones."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import AsyncExitStack, suppress

@@ -1,7 +1,5 @@
 """Takes a build from its commit to the start of its release. A new leader repeats an unfinished one."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

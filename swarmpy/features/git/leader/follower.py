@@ -3,8 +3,6 @@
 Which jobs exist follows from the cluster state, so a new leader continues, and a superseded build stops.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Has a node build an image, and brings it to the leader. All functions raise ClusterError."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """The output of one build, of which the cluster state keeps the end."""
 
-from __future__ import annotations
-
 import re
 import zlib
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Measures the memory of the nodes that may build, waits until one has enough, and books a build's share."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator, Sequence

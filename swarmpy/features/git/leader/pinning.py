@@ -1,7 +1,5 @@
 """Pins the images that a commit does not build to their digests, so that every node runs the same."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 

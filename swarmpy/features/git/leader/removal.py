@@ -1,7 +1,5 @@
 """Removes a preview: its services, then what they used, and last its volumes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from swarmpy.manager.leader_loop import LeaderContext

@@ -1,7 +1,5 @@
 """Admission of the commands of followed stacks. A poll's result decides which builds and previews exist."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 

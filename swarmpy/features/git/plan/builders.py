@@ -1,7 +1,5 @@
 """Which nodes may build a stack's images, and which of them can. Functions raise ClusterError."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 

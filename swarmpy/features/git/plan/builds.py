@@ -1,7 +1,5 @@
 """What a commit may build, and from which images. All functions raise ClusterError."""
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Adjusts a rewritten Dockerfile (dockerfile.py), so that the classic builder does what BuildKit would."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

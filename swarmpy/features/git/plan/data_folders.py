@@ -1,7 +1,5 @@
 """Recognizes a committed folder that is meant for data, because it has only placeholder files."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Recognizes a mounted file that is a SQLite database, and the mounts that a link to it can replace."""
 
-from __future__ import annotations
-
 import posixpath
 
 from swarmpy.features.stacks.plan.deploy import Bind

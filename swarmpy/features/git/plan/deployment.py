@@ -1,7 +1,5 @@
 """Plans the release of a loaded commit, with the checks of a deployer's `stack deploy`."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Collection, Container, Iterator
 from dataclasses import replace

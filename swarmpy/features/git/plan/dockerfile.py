@@ -9,8 +9,6 @@ text would become unchecked instructions. A line that announces one therefore ha
 other line could be taken to announce one.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -1,7 +1,5 @@
 """The services that keep their image's digest through a commit, although its tag may have moved."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.features.git.plan.deployment import Json, Request, image_of

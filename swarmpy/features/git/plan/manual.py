@@ -1,7 +1,5 @@
 """What a commit does to the manual changes of its stack: it keeps overrides, and reverts and names others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """How much memory a build gets on a node, and which nodes have enough. Sizes are in bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

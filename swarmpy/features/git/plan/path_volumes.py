@@ -4,8 +4,6 @@ A name spells out its path. The volumes themselves thus record which paths are v
 A database file's has another prefix, as in `shop_file.app--2edb`, because a folder may have the same path.
 """
 
-from __future__ import annotations
-
 import re
 from urllib.parse import unquote
 

@@ -4,8 +4,6 @@ No node has the checkout, and its path is the same for all stacks. So such a sou
 the stack has the grant for it, which 0.4.0 asked for.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterator

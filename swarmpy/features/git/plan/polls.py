@@ -3,8 +3,6 @@
 A poll that finds nothing is not recorded, so the leader remembers the last one of each stack.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

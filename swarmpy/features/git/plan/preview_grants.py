@@ -1,7 +1,5 @@
 """A preview's grants: its own hosts, and those that an admin gives all previews of a stack."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Mapping
 

@@ -4,8 +4,6 @@ All are one label below the preview domain, which one wildcard DNS record covers
 BRANCH.DOMAIN, and the others are BRANCH--NAME.DOMAIN. No branch's own label has two hyphens in a row.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable, Mapping

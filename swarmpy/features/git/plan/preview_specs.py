@@ -1,7 +1,5 @@
 """Changes a commit's specs so that its preview refers to its own parts, and to none of production's."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Previews: the branches that get one, their names, and their share of certificates."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from fnmatch import fnmatchcase

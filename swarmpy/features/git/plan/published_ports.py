@@ -1,7 +1,5 @@
 """Leaves out the ports that a commit publishes for development, if its stack has a route instead."""
 
-from __future__ import annotations
-
 from swarmpy.features.git.plan import status
 from swarmpy.features.git.plan.deployment import Json
 from swarmpy.features.stacks.plan.obstacles import Obstacles

@@ -1,7 +1,5 @@
 """A repository's address and branches. Each poll starts a process that imports this, so it imports little."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Admission does so for a volume that loses its target (plan/admission/volume/depa
 the directories of nodes, and a folder of a volume that becomes a volume of its own.
 """
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 import shlex

@@ -3,8 +3,6 @@
 That counts as a rollback, or else a change of variables would deploy the rejected image again.
 """
 
-from __future__ import annotations
-
 from swarmpy.features.stacks.plan.releases import overrides
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.model.specs import service_view

@@ -1,7 +1,5 @@
 """Finds the image built from the same inputs. A second build would differ, and restart its services."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Sequence, Set

@@ -1,7 +1,5 @@
 """Validation of a repository's URL and of the options of `stack follow`."""
 
-from __future__ import annotations
-
 import re
 
 from swarmpy.features.git.plan import preview_grants, stored_routes

@@ -1,7 +1,5 @@
 """The risk that stacks share a directory, because each has a grant for the same relative path."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 

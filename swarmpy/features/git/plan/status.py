@@ -1,7 +1,5 @@
 """Queries on followed stacks and their builds, and how they are described to users."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """The routes of `stack follow --route`: by service in the Compose file, the value of its route label."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 

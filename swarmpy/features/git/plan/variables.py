@@ -1,7 +1,5 @@
 """The stored variables of a followed stack: how they change, and where the services run with other values."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 import shlex

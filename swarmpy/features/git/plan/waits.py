@@ -1,7 +1,5 @@
 """When a built commit may start its release, and what it waits for until then."""
 
-from __future__ import annotations
-
 from swarmpy.features.stacks.plan.releases import progress
 from swarmpy.model.objects import Release
 from swarmpy.plan.diagnostics import release_outcome

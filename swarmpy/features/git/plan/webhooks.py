@@ -1,7 +1,5 @@
 """The signatures of webhooks from GitHub, Gitea, Forgejo, GitLab and Bitbucket."""
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The data of a chunk: its lines as four columns, in MessagePack, in a zstd frame with a checksum."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Sequence
 from itertools import accumulate, repeat
@@ -20,7 +18,7 @@ _zstd = next(item for item in compression.FORMATS if item.name == "zstd").load()
 
 
 def _differences(values: Sequence[int]) -> list[int]:
-    return list(map(operator.sub, values, (0, *values)))
+    return list(map(operator.sub, values, (0, *values), strict=False))
 
 
 def pack(source: Source, lines: Sequence[Line]) -> Chunk:

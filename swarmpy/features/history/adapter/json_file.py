@@ -3,8 +3,6 @@
 The Engine never waits for this reader, and an open file can still be read after its container was removed.
 """
 
-from __future__ import annotations
-
 import os
 import zlib
 from contextlib import suppress
@@ -69,7 +67,7 @@ def parse(block: bytes, key: str, offset: int) -> list[Line]:
             if 0 < at < END_OF_TIME:
                 stream = STDERR if entry.stream == "stderr" else STDOUT
                 pieces.append((at, key, offset, stream, entry.log.encode()))
-        except (ValueError, msgspec.MsgspecError, RecursionError):
+        except ValueError, msgspec.MsgspecError, RecursionError:
             pass  # the rest of an entry that was cut off
         offset += len(row) + 1
     return pieces

@@ -1,7 +1,5 @@
 """One search of a node's chunks. It goes in short steps, so that recording can go on between them."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

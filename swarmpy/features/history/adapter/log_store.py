@@ -1,7 +1,5 @@
 """The chunks that a node keeps, in one SQLite file for each hour. The methods block, and raise OSError."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """A node's kept logs. One thread of their own does all the work, in short steps."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
@@ -9,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
@@ -27,7 +25,6 @@ if TYPE_CHECKING:
     from swarmpy.features.history.adapter.request_recorder import RequestRecorder
     from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
 
-T = TypeVar("T")
 
 COPY_DELAY = 3 * 10**9
 """How long (ns) a new line may be on its way to a manager."""
@@ -51,7 +48,7 @@ class FileLogs:
         self._reading_proxy = asyncio.Lock()
         self._searches = 0
 
-    async def _run(self, job: Callable[[_Open], T]) -> T:
+    async def _run[T](self, job: Callable[[_Open], T]) -> T:
         def run() -> T:
             if self._open is None:
                 store = LogStore(self._directory, self._clock)

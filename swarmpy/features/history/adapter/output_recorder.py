@@ -3,8 +3,6 @@
 What cannot be stored yet waits in the Engine's files. The methods block, and raise OSError.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from contextlib import suppress
 from dataclasses import dataclass

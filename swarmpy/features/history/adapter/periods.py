@@ -4,8 +4,6 @@ Old data expires by unlinking its file, and a damaged file costs only its own pe
 and an instance may be used by one thread at a time.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import shutil

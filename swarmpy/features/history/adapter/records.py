@@ -1,7 +1,5 @@
 """Stores the figures and events in SQLite, with a file for each kind and day."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable, Iterable, Iterator
@@ -10,14 +8,13 @@ from datetime import UTC, datetime
 from functools import cached_property
 from itertools import groupby
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from swarmpy.model.streams.records import DAY, RETENTION, Kind, Record, Span
 
 if TYPE_CHECKING:
     from swarmpy.features.history.adapter.periods import PeriodFiles
 
-T = TypeVar("T")
 
 MAX_BYTES = 256 << 20
 """The size limit of each kind."""
@@ -48,7 +45,7 @@ class SqliteRecords:
 
         return {kind: PeriodFiles(self._directory / kind, DAY // 10**9, _SCHEMA) for kind in RETENTION}
 
-    async def run(self, job: Callable[[], T]) -> T:
+    async def run[T](self, job: Callable[[], T]) -> T:
         """Run a job in the store's thread."""
         return await asyncio.get_running_loop().run_in_executor(self._thread, job)
 

@@ -4,8 +4,6 @@ The ring is read once a second instead of being followed, so the cost does not g
 What passes through it between two readings is dropped, and counted with the proxy's counters.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """`KernelUsage` from cgroup files. The Engine reports the same figures, at many times the cost."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Records a node's logs, copies them to a manager, and serves searches and purges."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging
@@ -260,7 +258,7 @@ class LogRecorder(AgentPart):
                 return decoding.convert(
                     await self._agent.transport.call(address, "history.copied", {}), Copied
                 )
-        except (TimeoutError, TransportError, RemoteError, msgspec.ValidationError):
+        except TimeoutError, TransportError, RemoteError, msgspec.ValidationError:
             return Copied([])
 
     # ------------------------------------------------------------ calls

@@ -1,7 +1,5 @@
 """Measures what a node's host, tasks and volumes use, at a cost that does not grow with their number."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress

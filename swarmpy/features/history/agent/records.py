@@ -1,13 +1,10 @@
 """Serves a manager's records to the leader, which keeps the copies of all managers equal."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from swarmpy.features.history.plan import records
 from swarmpy.features.history.port.records import RecordStore
@@ -18,7 +15,6 @@ from swarmpy.model.streams.records import DIGESTS, KEEP, READ, Digests, Records,
 from swarmpy.ports import Channel, Clock
 from swarmpy.streams.calls import Handler, answer, handle
 
-T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 EXPIRY_INTERVAL = 600.0
@@ -49,7 +45,7 @@ class RecordServer:
         with suppress(OSError):
             await self._store.run(self._store.clear)
 
-    async def _run(self, job: Callable[[], T]) -> T:
+    async def _run[T](self, job: Callable[[], T]) -> T:
         try:
             return await self._store.run(job)
         except OSError as error:

@@ -1,7 +1,5 @@
 """Takes a sample of the node every tick, and streams the samples to the leader."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping

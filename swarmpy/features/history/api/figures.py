@@ -1,7 +1,5 @@
 """`/swarmpy/v1/history/figures`: what services and nodes have used and served."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from aiohttp import web

@@ -1,7 +1,5 @@
 """The last log lines before an event. They are read on request, so purges and opting out apply to them."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 

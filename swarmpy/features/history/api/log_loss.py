@@ -1,7 +1,5 @@
 """`/swarmpy/v1/history/at-risk`: the kept logs that would be lost with a node."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 
 from aiohttp import web

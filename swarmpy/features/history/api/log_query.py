@@ -1,7 +1,5 @@
 """The parameters that the searches of output and of requests have in common."""
 
-from __future__ import annotations
-
 import asyncio
 
 from aiohttp import web

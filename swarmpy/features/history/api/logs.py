@@ -1,7 +1,5 @@
 """The routes that search and purge the kept logs."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from swarmpy.api import render

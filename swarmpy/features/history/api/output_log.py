@@ -1,7 +1,5 @@
 """`/swarmpy/v1/history/logs`: the tasks' kept and present output, in Docker's stream format with headers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import aclosing, suppress

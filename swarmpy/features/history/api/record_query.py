@@ -1,10 +1,7 @@
 """A user's request for recorded figures and events: its range of time, and the records that it may read."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TypeVar
 
 from aiohttp import web
 from msgspec.structs import replace
@@ -18,8 +15,6 @@ from swarmpy.features.history.port.records import RecordStore
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.records import DAY, HOUR, RETENTION, Event, Series, Span, Subject
 from swarmpy.state.cluster_state import ClusterState
-
-T = TypeVar("T")
 
 OFF = "the history is off, so nothing new is recorded: turn it on with 'swarmpy swarm update --history on'"
 
@@ -53,7 +48,7 @@ class RecordQuery:
         self.since = min(max(since, oldest), now)
         self.until = min(max(until, oldest), now)
 
-    async def run(self, job: Callable[[], T]) -> T:
+    async def run[T](self, job: Callable[[], T]) -> T:
         """Run a job that reads records, off the event loop. Raises HttpError."""
         try:
             with plain_errors():

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/history/requests`: the kept and present access log of all proxies, as JSON lines."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterable

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/history/timeline`, and the requests that failed during each release of a stack."""
 
-from __future__ import annotations
-
 from aiohttp import web
 from msgspec.structs import replace
 

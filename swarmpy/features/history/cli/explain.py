@@ -1,7 +1,5 @@
 """`swarmpy explain --since`: what has happened, in order, and what it cost."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.commands.system import explain as present

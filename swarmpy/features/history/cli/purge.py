@@ -1,7 +1,5 @@
 """`swarmpy system purge-logs`."""
 
-from __future__ import annotations
-
 import json
 
 from swarmpy.cli.format.output import echo_lines, warn

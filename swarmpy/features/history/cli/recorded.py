@@ -1,7 +1,5 @@
 """What `stats --since` and `explain --since` share: the request, and local times."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """`swarmpy stats --since`: what services and nodes have used and served."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.commands.system import stats as live

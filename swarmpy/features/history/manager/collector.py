@@ -1,7 +1,5 @@
 """The leader's part of the charts: it collects the nodes' samples, and copies the records to all managers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

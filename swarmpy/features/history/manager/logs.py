@@ -1,7 +1,5 @@
 """A manager's part in keeping logs: it stores other nodes' copies and, as the leader, sends the settings."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from weakref import WeakKeyDictionary

@@ -1,7 +1,5 @@
 """Keeps another manager's records equal to the leader's: it sends new ones, and repairs both copies."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

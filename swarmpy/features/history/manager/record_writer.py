@@ -1,7 +1,5 @@
 """Adds samples and events to a manager's records. Its methods run in the store's thread."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Records events on every manager, as it applies the Raft log, so that none is lost with a leader."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

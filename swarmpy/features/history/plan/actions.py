@@ -1,7 +1,5 @@
 """Records who has replaced or removed data, or removed a stack. The changes alone would not tell."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """Admission of purges, and the record of when a user was given a stack."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.commands import AnyCommand, PurgeHistory, Result, UpdateUser

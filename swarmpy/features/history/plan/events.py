@@ -3,10 +3,7 @@
 Events take their times from the state, so every manager derives the same ones, also when it replays its log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -29,8 +26,6 @@ from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.waits import is_blocked
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import Table, changed_ids
-
-T = TypeVar("T", bound=Object)
 
 RELEASE = "release"
 BUILD = "build-failed"
@@ -84,7 +79,7 @@ def between(old: ClusterState, new: ClusterState) -> list[Event]:
     return [event for source in sources for event in source(old, new)]
 
 
-def _changed(old: Table[T], new: Table[T]) -> Iterator[tuple[T | None, T]]:
+def _changed[T: Object](old: Table[T], new: Table[T]) -> Iterator[tuple[T | None, T]]:
     for key in sorted(changed_ids(old, new)):
         if key in new:
             yield old.get(key), new[key]

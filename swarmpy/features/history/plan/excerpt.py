@@ -1,7 +1,5 @@
 """Shortens the end of a task's output to the few lines that a timeline entry has room for."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Adds the nodes' samples up to minutes and hours, and those to the figures that users see."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import zip_longest

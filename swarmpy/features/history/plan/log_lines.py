@@ -1,7 +1,5 @@
 """Filters for the lines of a search, which see them in batches and in order."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict, deque
 from collections.abc import Iterable

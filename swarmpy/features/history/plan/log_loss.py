@@ -1,7 +1,5 @@
 """Which kept logs would be lost with a node, and the warnings that say so."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Which logs the history records, and which it deletes when a node is at its size limit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace

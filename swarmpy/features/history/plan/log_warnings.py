@@ -1,7 +1,5 @@
 """What a search says about the lines that it cannot show."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 

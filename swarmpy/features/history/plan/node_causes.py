@@ -1,7 +1,5 @@
 """Tells from two descriptions of a node what has happened to its machine in between."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.conditions import DISK_FAILURE, LABELS, printable

@@ -1,7 +1,5 @@
 """The timeline's events about an operator's pause of repairs, and the repairs that it withheld."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.features.history.plan import subjects

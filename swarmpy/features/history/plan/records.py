@@ -1,19 +1,14 @@
 """The stored form of periods and events, and the checksums by which managers compare their records."""
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
-from typing import TypeVar
 
 import msgspec
 
 from swarmpy.model import decoding
 from swarmpy.model.streams.records import HOUR, MINUTE, Digests, Event, Kind, Period, Record, Records, Series
-
-T = TypeVar("T", bound=msgspec.Struct)
 
 KIND_BY_LENGTH: dict[int, Kind] = {MINUTE: "minutes", HOUR: "hours"}
 BATCH_BYTES = 1 << 17
@@ -31,12 +26,12 @@ class _PackedPeriod(msgspec.Struct):
     series: dict[str, msgspec.Raw] = {}
 
 
-def unpack(records: Iterable[Record], kind: type[T]) -> Iterator[T]:
+def unpack[T: msgspec.Struct](records: Iterable[Record], kind: type[T]) -> Iterator[T]:
     """Yield the content of the records, skipping those that are damaged."""
     for record in records:
         try:
             yield decoding.from_msgpack(zlib.decompress(record.data), kind)
-        except (zlib.error, msgspec.DecodeError):
+        except zlib.error, msgspec.DecodeError:
             continue
 
 

@@ -1,7 +1,5 @@
 """Requests as lines of the history. Users search the text, so it is close to what `route logs` prints."""
 
-from __future__ import annotations
-
 import re
 
 from swarmpy.model.streams.access_log import AccessEntry

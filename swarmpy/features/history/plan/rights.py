@@ -4,8 +4,6 @@ A user who is limited to some stacks reads the past of the stack that has the na
 began under the name since the user was given it.
 """
 
-from __future__ import annotations
-
 from swarmpy.model.objects import User
 from swarmpy.plan.access.ownership import stack_of, with_previews
 from swarmpy.plan.releases.history import releases_of

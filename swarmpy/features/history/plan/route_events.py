@@ -1,7 +1,5 @@
 """The timeline's events about failing routes and ejected tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The cluster's history setting and purges."""
 
-from __future__ import annotations
-
 from swarmpy.model.objects import HistoryPurge
 from swarmpy.state.cluster_state import ClusterState
 

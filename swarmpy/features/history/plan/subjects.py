@@ -1,7 +1,5 @@
 """What figures and events are about, and which of those a user's reference selects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Turns events and failed requests into a timeline: repeats are folded, and each entry shows what it cost."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field

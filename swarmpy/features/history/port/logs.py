@@ -1,7 +1,5 @@
 """The interface to the logs that one node keeps: its own and, on a manager, copies from other nodes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from typing import Protocol
 

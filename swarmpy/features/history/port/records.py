@@ -1,19 +1,15 @@
 """The interface to a manager's copy of the figures and events."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from swarmpy.model.streams.records import Record, Span
-
-T = TypeVar("T")
 
 
 class RecordStore(Protocol):
     """Stores records. The synchronous methods block and raise OSError, and are called within `run`."""
 
-    async def run(self, job: Callable[[], T]) -> T:
+    async def run[T](self, job: Callable[[], T]) -> T:
         """Run a job off the event loop, after those that were submitted earlier."""
 
     def put(self, records: Iterable[Record]) -> None:

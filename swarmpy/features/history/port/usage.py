@@ -1,7 +1,5 @@
 """The port for containers' counters that can be read without the Engine."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Protocol
 

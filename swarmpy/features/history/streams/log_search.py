@@ -1,7 +1,5 @@
 """The manager's end of a search: asks every node, and merges what the user may read into one ordered log."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_right
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence

@@ -5,8 +5,6 @@ if they come from the containerd image store. `manifest.json` names one image. T
 the containerd store are only in `index.json`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import posixpath
@@ -157,7 +155,7 @@ def _read_small(directory: Path, blob: Blob) -> bytes:
     return (directory / blob.digest).read_bytes()
 
 
-async def pack(image: Image, blobs: Sequence[Blob], read: ReadBlob) -> AsyncGenerator[bytes, None]:
+async def pack(image: Image, blobs: Sequence[Blob], read: ReadBlob) -> AsyncGenerator[bytes]:
     """Yield an archive of `blobs` that both of the Engine's image stores can load.
 
     The manifests are written here and name one image with one tag, so a peer cannot add or retag images. They

@@ -1,7 +1,5 @@
 """`DockerImages`: exports, loads and removes images in an Engine with the classic or the containerd store."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json
@@ -9,7 +7,7 @@ import threading
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
-from typing import IO, Any, TypeVar, cast
+from typing import IO, Any, cast
 from urllib.parse import quote
 
 import aiohttp
@@ -24,13 +22,11 @@ from swarmpy.model.objects import Blob, Image
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import EngineError
 
-T = TypeVar("T")
-
 MAX_INSPECTED = 100
 """The number of images, newest first, that are searched for reusable layers."""
 
 
-async def _in_thread(work: Callable[[], T], interrupt: Callable[[], None]) -> T:
+async def _in_thread[T](work: Callable[[], T], interrupt: Callable[[], None]) -> T:
     """Run `work` in a thread. If cancelled, interrupt it and wait: it must not outlive the caller's hold."""
     thread = asyncio.ensure_future(asyncio.to_thread(work))
     try:
@@ -149,7 +145,7 @@ class DockerImages:
 
         return await _in_thread(lambda: overlay2.export(root, image_id, self._store, count), cancelled.set)
 
-    async def _export_archive(
+    async def _export_archive[T](
         self,
         local: LocalImage,
         progress: Callable[[int], None],

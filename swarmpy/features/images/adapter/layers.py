@@ -3,8 +3,6 @@
 A layer is untrusted. Nothing is extracted, and time and memory are bounded. All functions block.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

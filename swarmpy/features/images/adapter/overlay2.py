@@ -5,8 +5,6 @@ layer's files, and in `tar-split.json.gz` the rest of its original tar stream. T
 every result is checked against its digest, and the caller falls back to `docker save`.
 """
 
-from __future__ import annotations
-
 import base64
 import gzip
 import hashlib

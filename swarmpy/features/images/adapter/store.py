@@ -3,8 +3,6 @@
 A blob is written under `tmp/` and renamed into `sha256/` once it is on disk, so a file there is complete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging
@@ -63,7 +61,7 @@ class FileBlobStore:
             if not self._holds:
                 self.on_change()
 
-    async def read(self, digest: str) -> AsyncGenerator[bytes, None]:
+    async def read(self, digest: str) -> AsyncGenerator[bytes]:
         """Yield a blob's content."""
         with self.disk_errors(), self.path(digest).open("rb", buffering=0) as file:
             while block := await asyncio.to_thread(file.read, 4 * MAX_CHUNK_BYTES):

@@ -4,8 +4,6 @@ The agent calls `image.request` on a manager, which checks that the node has a t
 a stream to it. Blobs go from the stream straight into the Engine, and each is checked against its digest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import zlib
@@ -222,7 +220,7 @@ class ImageFetcher:
         total = sum(blob.size for blob in blobs)
         done = 0
 
-        async def read(blob: Blob) -> AsyncGenerator[bytes, None]:
+        async def read(blob: Blob) -> AsyncGenerator[bytes]:
             nonlocal done
             async with aclosing(self._read(channel, blob)) as chunks:
                 async for data in chunks:
@@ -240,7 +238,7 @@ class ImageFetcher:
             total,
         )
 
-    def _read(self, channel: Channel, blob: Blob) -> AsyncGenerator[bytes, None]:
+    def _read(self, channel: Channel, blob: Blob) -> AsyncGenerator[bytes]:
         if blob.digest in self._store.digests():
             return transfer.read_blob(self._store, blob)
         return transfer.receive_blob(channel, blob)

@@ -1,7 +1,5 @@
 """Connects the fetching and serving of images to an agent."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarmpy.agent.parts import AgentContext, AgentPart

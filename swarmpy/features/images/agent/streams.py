@@ -1,7 +1,5 @@
 """Stream handlers for this node's blob store and the pushed images in its Engine (see `images.streams`)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/images`: the pushed images. Docker's `/images` is the local Engine's."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Asks the nodes which pushed images they have, and removes the pruned ones from their Engines."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 

@@ -3,8 +3,6 @@
 The record comes last, so a push that fails changes nothing. The managers then remove the blobs that it left.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress

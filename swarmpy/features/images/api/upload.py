@@ -5,8 +5,6 @@ are sent uncompressed, so each must have the digest that its image's configurati
 left out only if an image that the user can see has it: knowing a digest must not be enough to obtain it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Sequence

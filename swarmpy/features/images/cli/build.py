@@ -1,7 +1,5 @@
 """Builds images on an Engine: with BuildKit where buildx is installed, else the classic way."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil
@@ -117,7 +115,7 @@ def _recorded(client: Client, build: Build, steps: list[str] | None) -> Iterator
             Client(client.host, timeout=RECORD_TIMEOUT).call("POST", "/swarmpy/v1/system/builds", body)
 
 
-def _run(client: Client, build: Build, *, buildx: bool, record: bool) -> Generator[str, None, None]:
+def _run(client: Client, build: Build, *, buildx: bool, record: bool) -> Generator[str]:
     dockerfile = read_dockerfile(build)
     needed = buildkit_reason(build, dockerfile, os.environ)
     remedy = classic_reason(build, os.environ) if buildx else BUILDX_ADVICE
@@ -184,7 +182,7 @@ def _csv(*fields: str) -> str:
     )
 
 
-def _run_cli(host: str, build: Build, reason: str, *, buildx: bool) -> Generator[str, None, None]:
+def _run_cli(host: str, build: Build, reason: str, *, buildx: bool) -> Generator[str]:
     needs = f"{reason} needs BuildKit, and so the docker CLI with its buildx plugin on this host"
     if (docker := shutil.which("docker")) is None:
         raise CommandError(f"{needs}: install them")

@@ -4,8 +4,6 @@ An Engine with the classic image store keeps one platform under a name. So each 
 name of its own, whatever the store, and the push puts them together.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Builds with the Engine's classic builder, which needs no other program: one request with the context."""
 
-from __future__ import annotations
-
 import base64
 import io
 import json
@@ -81,7 +79,7 @@ def _owned_by_root(info: tarfile.TarInfo) -> tarfile.TarInfo:
     return info
 
 
-def run_classic(client: Client, build: Build, dockerfile: str) -> Generator[str, None, None]:
+def run_classic(client: Client, build: Build, dockerfile: str) -> Generator[str]:
     """Build and tag an image, and yield the lines of output. Raises CommandError, OSError or ValueError."""
     logins, problems = credentials.all_logins()
     yield from (f"Warning: {problem}; building without them" for problem in problems)

@@ -3,8 +3,6 @@
 The Docker SDK has a matcher too, but it ignores case, and reads `**` and exceptions differently.
 """
 
-from __future__ import annotations
-
 import os
 import posixpath
 import re

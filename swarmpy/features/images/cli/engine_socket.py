@@ -3,8 +3,6 @@
 They then reach the same Engine as this command does, however it is connected.
 """
 
-from __future__ import annotations
-
 import socket
 import socketserver
 import tempfile

@@ -1,7 +1,5 @@
 """Handlers for `swarmpy image push`, `ls`, `prune` and `untag`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection
 from typing import Any

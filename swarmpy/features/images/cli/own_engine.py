@@ -1,7 +1,5 @@
 """The Engine that builds and exports images: the daemon's, or over `tcp://` the client's own."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

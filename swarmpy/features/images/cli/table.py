@@ -1,7 +1,5 @@
 """Command definitions for `swarmpy image`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.common_flags import FORMAT
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, LIST

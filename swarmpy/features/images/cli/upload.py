@@ -4,8 +4,6 @@ The archive is read here, so that a manager never parses one from a user. See fe
 for the request's format.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import tarfile

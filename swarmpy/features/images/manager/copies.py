@@ -1,7 +1,5 @@
 """Relays a registry's image from a node that has it to one that cannot pull it. Nothing is stored."""
 
-from __future__ import annotations
-
 import logging
 
 from swarmpy.features.images import streams as transfer

@@ -1,7 +1,5 @@
 """Connects the copies of pushed images to a manager."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from swarmpy.features.images.manager.replica import ImageReplica

@@ -4,8 +4,6 @@ Every manager keeps every image's blobs, outside the Engine, where `docker image
 Nothing runs here until an image has been pushed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -1,7 +1,5 @@
 """The leader's loop that has nodes fetch their standby images, and check that they still have them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

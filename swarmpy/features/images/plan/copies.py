@@ -4,8 +4,6 @@ A manifest's digest does not vouch for what an Engine exports, so a copy is only
 It therefore comes from a node that has run the same service, and serves no other service.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.features.images.plan.standby import SETTLE_TIME, standbys

@@ -1,7 +1,5 @@
 """Splits a Dockerfile into instructions, with their flags and here-documents. Functions raise ValueError."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Set
@@ -71,7 +69,7 @@ def json_form(rest: str) -> list[str] | None:
     """Return the arguments if they are written as a JSON array of strings."""
     try:
         found = json.loads(rest)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if isinstance(found, list) and all(isinstance(item, str) for item in found):
         return found

@@ -1,7 +1,5 @@
 """Standby images: which node keeps a service's image, so that a failover needs no registry."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

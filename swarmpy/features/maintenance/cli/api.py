@@ -1,7 +1,5 @@
 """Requests to the cluster that outlast a restart of the manager that serves them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

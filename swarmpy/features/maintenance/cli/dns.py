@@ -1,7 +1,5 @@
 """Holds a reboot back until DNS sends no more visitors to the node."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Signal handling: SIGTERM and SIGHUP act like Ctrl-C, and none of them cuts a cleanup short."""
 
-from __future__ import annotations
-
 import os
 import signal
 import stat

@@ -4,8 +4,6 @@ It is a config: a name can be created only once, and an update is conditional on
 the version. Its label has the expiry in cluster time, so the clients' clocks do not matter.
 """
 
-from __future__ import annotations
-
 import base64
 import getpass
 import os

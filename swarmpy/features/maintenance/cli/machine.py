@@ -1,7 +1,5 @@
 """A node's machine: a root shell that is opened again after a reboot or a lost connection."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The files by which a machine remembers how far `node reboot` has come with it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from swarmpy.features.maintenance.cli.machine import Machine

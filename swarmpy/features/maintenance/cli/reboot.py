@@ -1,7 +1,5 @@
 """`swarmpy node reboot`: empty, patch and reboot one machine after another."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -190,7 +188,7 @@ def _take(run: Rollout, own: str, before: Cluster, node: Node) -> str:
         run.states[node.id] = "did not come back from its reboot"
         try:
             _systemctl_reboot(machine, run.timeout, partial(_announce_reboot, run, node))
-        except (CommandError, order.Refusal):  # after an interrupt it may be rebooting, so its tasks wait on
+        except CommandError, order.Refusal:  # after an interrupt it may be rebooting, so its tasks wait on
             _call_off(run, node)
             raise
         wait_until(partial(_why_not_rebooted, machine), run.timeout, f"{node.name} did not come back")

@@ -1,7 +1,5 @@
 """What both commands share: finding the machines, the checks, and taking one node after another."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress

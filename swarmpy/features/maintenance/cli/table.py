@@ -1,7 +1,5 @@
 """Command definitions for `swarmpy node upgrade` and `node reboot`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.parser.definitions import Command, Flag
 from swarmpy.cli.parser.values import BOOL, POSITIVE_DURATION, STRING
 

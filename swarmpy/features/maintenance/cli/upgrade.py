@@ -1,7 +1,5 @@
 """`swarmpy node upgrade`: install this version on all machines, then restart one daemon after another."""
 
-from __future__ import annotations
-
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

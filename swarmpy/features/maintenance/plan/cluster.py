@@ -1,7 +1,5 @@
 """The cluster as the commands see it, read from `/swarmpy/v1/summary`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

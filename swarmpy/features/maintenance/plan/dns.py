@@ -1,7 +1,5 @@
 """What the cluster's DNS names mean for a reboot. The leader withdraws a node when one is announced."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from swarmpy.features.maintenance.plan.cluster import Json

@@ -1,7 +1,5 @@
 """What a reboot takes down, from a node's tasks and from the doctor's simulation of its loss."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass

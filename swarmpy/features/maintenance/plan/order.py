@@ -1,7 +1,5 @@
 """Which node is next, whether the quorum can spare it, and when the cluster has recovered."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from swarmpy.features.maintenance.plan.cluster import Cluster, Node

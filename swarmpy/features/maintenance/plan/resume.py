@@ -3,8 +3,6 @@
 A run is continued only by the same request. Any other request does all of its own work.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

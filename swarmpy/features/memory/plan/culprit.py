@@ -1,7 +1,5 @@
 """Chooses the task to kill on a node that is about to stall. docs/design/memory.md gives the reasons."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

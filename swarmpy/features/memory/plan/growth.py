@@ -1,7 +1,5 @@
 """The history of each task's memory use, and who has grown in it. Sizes are in bytes, times in seconds."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Collection, Mapping, Sequence
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """How close a node is to stalling for lack of memory. Sizes are in bytes, and times in seconds."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import IntEnum
 from typing import NamedTuple

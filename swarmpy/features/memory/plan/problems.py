@@ -1,7 +1,5 @@
 """The problem of a task that was killed because its node ran out of memory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.features.memory.plan.reports import limit_advice

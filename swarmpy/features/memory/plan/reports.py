@@ -1,7 +1,5 @@
 """What a node says about its memory: the condition of a lasting shortage, and the reason for a kill."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

@@ -3,8 +3,6 @@
 Apprise's own messages may quote parts of the URL, so they are only classified, never passed on.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

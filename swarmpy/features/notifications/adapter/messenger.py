@@ -3,8 +3,6 @@
 Apprise takes about 40 MiB and blocks, so it never runs in the daemon. The URL goes to the child on a pipe.
 """
 
-from __future__ import annotations
-
 import json
 import os
 

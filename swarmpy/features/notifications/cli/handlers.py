@@ -1,7 +1,5 @@
 """The handlers for `swarmpy notify`. No message repeats an argument that may be a URL."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Sequence

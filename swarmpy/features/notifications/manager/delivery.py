@@ -1,7 +1,5 @@
 """One attempt to send a message, with a short substitute for one that the receiver keeps refusing."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

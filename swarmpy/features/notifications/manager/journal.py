@@ -1,7 +1,5 @@
 """What this manager has sent but not yet recorded in the cluster state. It survives a restart."""
 
-from __future__ import annotations
-
 import logging
 
 import msgspec
@@ -33,7 +31,7 @@ class Journal:
         """Read the file. Without it, the worst that can happen is a repeated message."""
         try:
             return cls(disk, decoding.from_json(await disk.run_blocking(lambda: disk.read(FILE)), _Content))
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return cls(disk, _Content())
 
     async def save(self) -> None:

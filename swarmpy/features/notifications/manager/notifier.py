@@ -4,8 +4,6 @@ A delivery is claimed in the cluster state first. It then outlives the term: its
 through whichever manager leads by then, and that one leaves the receiver alone in the meantime.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -4,8 +4,6 @@ Managers that find no leader ask each other who has told which receiver, and one
 there is a leader again they record the outage, and the leader reports its end like that of any problem.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress
@@ -130,7 +128,7 @@ class OutageReporter:
         except RemoteError as error:
             is_removed = error.code == "PermissionDenied"  # the cluster has gone on without this manager
             return _Report(has_leader=True) if is_removed else None
-        except (TransportError, msgspec.ValidationError):
+        except TransportError, msgspec.ValidationError:
             return None
 
     async def _learn(self, outage: RecordOutage | None) -> None:

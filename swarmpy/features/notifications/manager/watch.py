@@ -1,7 +1,5 @@
 """Waits for the first receiver, so that a cluster without one never imports the notifier."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Admission of receivers, and of the managers' records of what they queue and send."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import count

@@ -1,7 +1,5 @@
 """Compares the current problems with what a receiver has been told, and decides what to tell it next."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace

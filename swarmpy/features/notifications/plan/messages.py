@@ -1,7 +1,5 @@
 """The text of notifications."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime

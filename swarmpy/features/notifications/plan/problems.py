@@ -1,7 +1,5 @@
 """Receivers that do not accept notifications."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem

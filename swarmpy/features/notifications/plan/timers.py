@@ -3,8 +3,6 @@
 The timers are in the leader's memory. A new leader starts them again, which delays messages but loses none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 

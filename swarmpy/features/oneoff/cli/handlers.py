@@ -1,7 +1,5 @@
 """Handler for `swarmpy run`: takes a one-off task through its steps, and connects it to this process."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Command definition for `swarmpy run`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, COMMAND, ENV_VARS, STRING
 

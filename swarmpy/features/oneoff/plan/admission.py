@@ -4,8 +4,6 @@ A task is created with the desired state READY, so that its image is pulled and 
 anything is stopped for it. The step `start` is then repeated until no other task is left on its volumes.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.oneoff.plan import cleanup, template, volumes

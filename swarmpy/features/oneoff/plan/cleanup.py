@@ -1,7 +1,5 @@
 """When a one-off task is removed without its client, and when its volumes are released."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.features.oneoff.plan.volumes import holds

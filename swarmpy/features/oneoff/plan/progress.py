@@ -1,7 +1,5 @@
 """What a client is told about its one-off task."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 from swarmpy.features.oneoff.plan import cleanup, volumes

@@ -1,7 +1,5 @@
 """The template of a one-off task: its service's, with the command, and with nothing that attracts traffic."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

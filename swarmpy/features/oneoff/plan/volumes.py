@@ -1,7 +1,5 @@
 """Where a one-off task finds its service's data, and the holds that make it the only writer."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.errors import FailedPrecondition

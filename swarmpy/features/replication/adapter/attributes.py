@@ -1,7 +1,5 @@
 """The attributes of files that `chattr` sets."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import struct

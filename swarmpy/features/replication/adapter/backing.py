@@ -3,8 +3,6 @@
 The data file is a plain ext4 image, so it can be mounted without DRBD in an emergency.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import mmap

@@ -1,7 +1,5 @@
 """DRBD's settings, states and events, and the commands of drbd-utils."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -1,7 +1,5 @@
 """The Engine's volume that stands for a copy: its directory, and the plain files beside that."""
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Mapping

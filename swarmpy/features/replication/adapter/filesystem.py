@@ -4,8 +4,6 @@ Whatever can wait for the device runs in a child process. A thread that waits fo
 the daemon from exiting, and so from being restarted to resume it.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -5,8 +5,6 @@
 - `crossing`: this node's containers cannot reach the peer's port, masqueraded as this node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from ipaddress import ip_address
 

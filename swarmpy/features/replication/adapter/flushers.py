@@ -3,8 +3,6 @@
 It is no thread, because a flush waits for as long as the copy is frozen. It ends with the daemon.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """`DrbdHost`: what every node needs to know of DRBD. The rest of the adapter is imported on first use."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from functools import cached_property

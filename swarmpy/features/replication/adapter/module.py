@@ -1,7 +1,5 @@
 """The kernel's DRBD module: whether it can be used, and loading it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

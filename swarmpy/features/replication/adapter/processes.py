@@ -3,8 +3,6 @@
 They are found in /proc, because the Engine hangs on a container whose I/O is frozen.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Sequence

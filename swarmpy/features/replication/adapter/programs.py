@@ -1,7 +1,5 @@
 """Runs the system's programs, and turns their failures and the kernel's into `ReplicaError`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,12 +1,9 @@
 """What the adapter remembers about each copy: one JSON file on disk, and one in /run for this boot."""
 
-from __future__ import annotations
-
 import logging
 import os
 import threading
 from pathlib import Path
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -46,10 +43,7 @@ class Runtime(msgspec.Struct, kw_only=True):
     """What the mounted file system has been made or grown for."""
 
 
-T = TypeVar("T", Record, Runtime)
-
-
-class Files(Generic[T]):
+class Files[T: (Record, Runtime)]:
     """The values in one directory, by ID. They are read once, and written by `save`, which blocks."""
 
     def __init__(self, directory: Path, kind: type[T]) -> None:

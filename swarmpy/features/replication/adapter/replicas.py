@@ -1,7 +1,5 @@
 """`DrbdReplicas`: the port's operations, from DRBD resources, their file systems and the Engine's volumes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """`Resources`: the half of the port that drives DRBD, and knows nothing of file systems."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -1,7 +1,5 @@
 """What a copy takes on the node's disks."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

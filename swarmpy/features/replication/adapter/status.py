@@ -1,7 +1,5 @@
 """The parser of /proc/drbd, which gives the state of all resources without starting a process."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ The kernel sends none to a device that is marked as write-through. Recent kernel
 attach, connection and resize.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path

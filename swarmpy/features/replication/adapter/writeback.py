@@ -9,8 +9,6 @@ For each line of its input, it also makes a test write, and prints the errno or 
 It runs without site packages, and imports little, because one runs for each volume.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import select

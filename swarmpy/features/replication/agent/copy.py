@@ -1,7 +1,5 @@
 """Runs the steps for one copy, and keeps what its reports need."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The file with the last assignment of each copy, from which a restored cluster learns what it has missed."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 

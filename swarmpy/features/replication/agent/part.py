@@ -1,7 +1,5 @@
 """Connects the reconciler to the agent. A node that has never had a copy does not import it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress

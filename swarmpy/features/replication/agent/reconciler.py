@@ -1,7 +1,5 @@
 """Reconciles a node's copies with their assignments, and reports them to the leader."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping

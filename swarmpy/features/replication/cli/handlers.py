@@ -1,7 +1,5 @@
 """The handler for `swarmpy volume replicate`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.volumes.handlers import volume_path
 from swarmpy.cli.commands.volumes.transfer import follow
 from swarmpy.cli.format.output import echo

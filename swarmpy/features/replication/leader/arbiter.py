@@ -1,7 +1,5 @@
 """The leader's loop: keeps a stream to each node with a copy, and commits the planner's decisions."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """Admission of the commands on replicated volumes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

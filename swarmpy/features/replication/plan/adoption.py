@@ -4,8 +4,6 @@ Each node remembers its copies' last assignments. Any later primary was a curren
 so an epoch is the last one if all its current copies know of no later one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """What each node is told about its copies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ the hold and says where the data is. Until then, any failure leaves it where it 
 conversion of an empty one.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.replication.plan import holds, placement

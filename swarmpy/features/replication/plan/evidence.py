@@ -3,8 +3,6 @@
 A wrong verdict costs a restart and no data, because the fence is the same as for a lost node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

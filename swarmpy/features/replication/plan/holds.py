@@ -1,7 +1,5 @@
 """The hold that keeps a volume's tasks stopped during the end of a conversion, and during a switchover."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The leader's metrics of replicated volumes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.plan.rules import Gauge

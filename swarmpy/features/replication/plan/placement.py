@@ -1,7 +1,5 @@
 """Which nodes can hold a volume's copies, and the rules that replace a copy or move the primary."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from msgspec.structs import replace

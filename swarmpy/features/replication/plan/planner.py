@@ -1,7 +1,5 @@
 """The leader's planner: from the cluster state and the nodes' reports to the changes that are due."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace as replace_field
 

@@ -1,7 +1,5 @@
 """The problems and risks of replicated volumes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

@@ -9,8 +9,6 @@ A failed disk freezes nothing, so a copy that is listed as current may lack writ
 that. One that has rebooted since is `unverified`, and is promoted only once its peer has reported.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.replication.plan.situation import Decision, Situation

@@ -1,7 +1,5 @@
 """The input and the result of the leader's rules for one replicated volume."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The part of the nodes' reports that is stored: what users see, and what later decisions wait for."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.replication.plan import placement

@@ -1,7 +1,5 @@
 """A node's planner: from a copy's assignment and its state in the kernel to the steps that are due."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 from dataclasses import dataclass

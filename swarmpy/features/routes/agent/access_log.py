@@ -1,7 +1,5 @@
 """The stream handler that reads the access log of this node's proxy (model/streams/access_log.py)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Sequence

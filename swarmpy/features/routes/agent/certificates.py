@@ -1,7 +1,5 @@
 """The routes' certificates on a node. They are never written to the agent's journal."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from swarmpy.model import messages as m

@@ -4,8 +4,6 @@ It needs no leader. The node's description says when there is something to repor
 healthy cluster asks nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence

@@ -4,8 +4,6 @@ Peer probes alone cannot show that. Daemons answer them, and a node whose daemon
 tasks. So the kernels of the silent peers get TCP probes too, over the path that requests take.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from dataclasses import replace

@@ -4,8 +4,6 @@ It runs beside the network reconciler, so that a slow proxy delays no kernel upd
 acknowledgements pass through it, because a task may be stopped only when the proxy has let go of it too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

@@ -5,8 +5,6 @@ no checkpoint, so the figures of a quiet site reach further back. Without checkp
 the daemon, they cover the task's whole life.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/routes/logs`: the access log of the proxies on all nodes, as JSON lines."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 import msgspec

@@ -1,7 +1,5 @@
 """Endpoints for the certificates of routes: the ACME settings and the internal CA."""
 
-from __future__ import annotations
-
 import msgspec
 from aiohttp import web
 

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/routes`: the HTTP routes of all services, with their tasks and certificates."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from swarmpy.api import render

@@ -1,7 +1,5 @@
 """Routes as the API shows them."""
 
-from __future__ import annotations
-
 from swarmpy.api import render
 from swarmpy.features.routes.plan.certificate_status import certificate_status
 from swarmpy.plan.http_routes.outages import is_unserved, serving_ports

@@ -1,7 +1,5 @@
 """The handler for `swarmpy route ls`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.format.output import print_list, warn

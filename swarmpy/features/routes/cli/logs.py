@@ -1,7 +1,5 @@
 """`swarmpy route logs`: print the access log of the proxies on all nodes."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Command definitions for `swarmpy route`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.common_flags import FORMAT
 from swarmpy.cli.commands.service.table import LOGS_FLAGS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag, FlagType

@@ -1,7 +1,5 @@
 """The end of a deployment: the URLs of its routes, once their first certificates have been issued."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection
 from typing import Any

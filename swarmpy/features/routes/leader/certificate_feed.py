@@ -1,7 +1,5 @@
 """Sends every node the routes' certificates and the ACME thumbprint, and then their changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from weakref import WeakKeyDictionary
 

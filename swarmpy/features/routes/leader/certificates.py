@@ -7,8 +7,6 @@ A challenge is answered once. Let's Encrypt shows it as pending until the valida
 continues an order first waits for longer than a validation takes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Reads the nodes' findings about routes while there are any, and records what the planner makes of them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

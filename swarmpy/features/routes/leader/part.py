@@ -1,7 +1,5 @@
 """What routes add to a manager."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarmpy.features.routes.leader.certificate_feed import CertificateFeed

@@ -1,7 +1,5 @@
 """Notices changes that concern certificates, so that a cluster without routes never imports their planner."""
 
-from __future__ import annotations
-
 from swarmpy.features.routes.port.acme import Acme
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.labels import ROUTES_LABEL

@@ -1,7 +1,5 @@
 """Finds the published ports through which a visitor gets around a route's restrictions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Admission of the ACME settings and of routes' certificates, and checks of the secrets that they name."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace

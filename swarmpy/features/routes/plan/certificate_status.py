@@ -1,7 +1,5 @@
 """The state of a route's certificate, as users see it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

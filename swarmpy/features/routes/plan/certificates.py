@@ -1,7 +1,5 @@
 """Which certificate each host needs, and which one it is served with."""
 
-from __future__ import annotations
-
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SECRET as SECRET_KIND
 from swarmpy.model.labels import NAMESPACE_LABEL

@@ -7,8 +7,6 @@ A task is compared only with its siblings, the tasks of the same version. It is 
 - By requests, if visitors' requests fail on it far more often than on its siblings.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence

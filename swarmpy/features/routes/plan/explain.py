@@ -1,7 +1,5 @@
 """`explain` for a URL."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from swarmpy.features.routes.plan.lookup import route_for

@@ -1,7 +1,5 @@
 """When a route counts as failing: each node keeps its recent requests, and the leader judges their sum."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """The leader's judgement of the nodes' reports: failing routes, and ejected or replaced tasks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Admission of the leader's records of failing routes and ejected tasks."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.commands import RecordRouteHealth, Result

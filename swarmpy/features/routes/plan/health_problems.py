@@ -1,7 +1,5 @@
 """The problems of failing routes and ejected tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Which routes hold their requests for the gaps behind them. Times are on the event loop's clock."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence, Set
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple

@@ -1,7 +1,5 @@
 """Finds the route that would serve a user's URL or HOST[/PATH]."""
 
-from __future__ import annotations
-
 import re
 
 from swarmpy.model.labels.routes import best_host

@@ -1,7 +1,5 @@
 """The metrics of the routes' certificates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.specs import SECOND

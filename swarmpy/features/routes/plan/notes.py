@@ -1,7 +1,5 @@
 """What `explain` says about routes: who answers, with which certificate, and what keeps them from it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 

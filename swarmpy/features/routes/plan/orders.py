@@ -4,8 +4,6 @@ The limits stay below those of Let's Encrypt: 5 failed validations per name and 
 and week, and 300 orders per account in 3 hours.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

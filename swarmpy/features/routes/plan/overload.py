@@ -7,8 +7,6 @@ before that collapse tells too many visitors from a site that has slowed down, a
 Each node describes its part as a `Load`, and the leader judges their sum. Times are in seconds.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, deque
 from collections.abc import Collection, Sequence, Set

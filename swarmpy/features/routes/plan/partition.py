@@ -4,8 +4,6 @@ Such a node cannot tell a partition from the death of the other nodes. It may be
 have, so it gives up only what it cannot serve.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Set
 from dataclasses import replace
 

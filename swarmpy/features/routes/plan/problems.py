@@ -1,7 +1,5 @@
 """Routes' certificates that could not be issued or renewed, or are about to expire."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.labels import ROUTES_LABEL

@@ -1,7 +1,5 @@
 """Derivation of a node's proxy configuration from the ingress network's table."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator, Set
 from dataclasses import replace

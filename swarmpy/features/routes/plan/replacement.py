@@ -1,7 +1,5 @@
 """Whether an ejected task may be replaced. The drainer does that, in the service's update order."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The rules of routes. A cluster without routes loads little more than this list."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarmpy.features.routes.plan import (

@@ -1,7 +1,5 @@
 """The interface to an ACME certificate authority (RFC 8555), and to what its challenges need."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal, Protocol
 

@@ -1,7 +1,5 @@
 """Interface to the node's HTTP proxy, a process in the ingress namespace that outlives the daemon."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Collection, Mapping
 from typing import TYPE_CHECKING, Protocol
 

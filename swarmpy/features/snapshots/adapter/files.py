@@ -1,7 +1,5 @@
 """`StoredFiles` in a directory, where plain restic can read each repository."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Creates the adapters of this host when they are needed, so that an idle node imports none of them."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Runs a module of this package as a process of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The handlers of the snapshot streams, which import their implementation at the first request."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

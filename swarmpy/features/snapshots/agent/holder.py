@@ -1,7 +1,5 @@
 """Serves `STORE`: this node's files of the built-in repository, which it cannot decrypt."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 

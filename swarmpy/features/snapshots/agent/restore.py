@@ -1,7 +1,5 @@
 """Fills one of this node's volumes from a snapshot (`RESTORE` in model/streams/volumes.py)."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ copied locally, the last changes with its writers frozen, and restic reads the c
 waits for the repository.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import logging
@@ -18,6 +16,7 @@ from itertools import count
 from pathlib import PurePath
 from typing import Any, NoReturn
 
+import msgspec
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.port.live_volumes import (
@@ -29,7 +28,7 @@ from swarmpy.features.snapshots.port.live_volumes import (
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.repository import write_file
 from swarmpy.model import decoding
-from swarmpy.model.calls import DONE, Done, NodeCall, R
+from swarmpy.model.calls import DONE, Done, NodeCall
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.snapshots import (
     DATA_DIRECTORY,
@@ -194,7 +193,7 @@ def _noting(failed: dict[str, str], name: str) -> Iterator[None]:
         failed[name] = str(error)
 
 
-async def _serve(
+async def _serve[R: msgspec.Struct](
     call: NodeCall[Any, R], channel: Channel, run: Callable[[Receive], Coroutine[None, None, R]]
 ) -> None:
     """Reply with the result of `run`, or stop that as soon as the manager closes the stream."""

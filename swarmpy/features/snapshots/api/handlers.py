@@ -1,7 +1,5 @@
 """`/swarmpy/v1/snapshots`: the settings, and requests to take, list and verify snapshots."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from aiohttp import web

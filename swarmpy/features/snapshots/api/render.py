@@ -1,7 +1,5 @@
 """The JSON of snapshots, of their settings, and of a volume's protection. None of it has credentials."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache, partial
 

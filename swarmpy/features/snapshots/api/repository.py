@@ -1,7 +1,5 @@
 """A repository and its credentials in a request body."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.api import request as body

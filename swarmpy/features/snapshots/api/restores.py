@@ -1,7 +1,5 @@
 """Restores from snapshots: of one volume in a running cluster, or of a whole cluster on a new machine."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from functools import partial

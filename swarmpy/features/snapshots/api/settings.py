@@ -1,7 +1,5 @@
 """Changes the snapshot settings, once the repository has been tested from every node."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The field with its last good snapshot that each volume has in the API's list of volumes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.plan.rules import VolumeField

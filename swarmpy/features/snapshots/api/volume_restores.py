@@ -1,7 +1,5 @@
 """Finds a snapshot's manifest, and follows a requested restore in the cluster state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Handler for `swarmpy snapshot configure`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.format.human import go_duration, time_ago

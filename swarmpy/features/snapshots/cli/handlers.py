@@ -1,7 +1,5 @@
 """Handlers for `swarmpy snapshot create`, `verify`, `ls` and `rm`."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

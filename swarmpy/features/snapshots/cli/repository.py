@@ -1,7 +1,5 @@
 """Reads a repository's credentials from the files that flags name. They are never on the command line."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import nullcontext
 from typing import Any

@@ -1,7 +1,5 @@
 """Handlers for `swarmpy snapshot restore` and `swarmpy restore --from-snapshot`."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

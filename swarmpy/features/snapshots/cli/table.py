@@ -1,7 +1,5 @@
 """Command definitions for `swarmpy snapshot`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.backup.table import CREDENTIAL_FLAGS, SNAPSHOT_CHOICE
 from swarmpy.cli.commands.common_flags import FORMAT
 from swarmpy.cli.commands.volumes.table import NO_SNAPSHOT

@@ -1,7 +1,5 @@
 """Takes one snapshot: has the nodes store their volumes, and stores the cluster state and the manifest."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -9,7 +7,6 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -59,8 +56,6 @@ from swarmpy.streams.calls import OpenStream, call_node, open_call
 from swarmpy.streams.fan_out import MAX_ERROR_LENGTH, ask_each
 from swarmpy.streams.task_group import TaskGroup
 from swarmpy.streams.volume_copy import find_volumes
-
-T = TypeVar("T")
 
 MAX_ATTEMPTS = 3
 """Attempts for volumes whose containers start or stop at the wrong moment, or whose node loses its
@@ -199,7 +194,7 @@ class Capture:
     def _current(self, node: Node) -> Node:
         return self._resources.state().nodes.get(node.id) or node
 
-    async def _outlast_absence(self, node: Node, ask: Callable[[Node], Awaitable[T]]) -> T:
+    async def _outlast_absence[T](self, node: Node, ask: Callable[[Node], Awaitable[T]]) -> T:
         """Ask until the node answers, or has been silent for `MAX_ABSENCE`. Raises ClusterError."""
         silent_since = self._resources.now()
         while True:

@@ -4,8 +4,6 @@ Snapshots that have a scope run beside those.
 A new leader begins an unfinished snapshot again. What the previous leader stored is not transferred twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

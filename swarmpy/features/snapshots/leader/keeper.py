@@ -3,8 +3,6 @@
 Copying happens between snapshots, and stops for one. It is resumed cheaply, since the files never change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import logging

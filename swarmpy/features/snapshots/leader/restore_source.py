@@ -1,7 +1,5 @@
 """Gives the target of a restore access to one snapshot, for as long as it reads it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 

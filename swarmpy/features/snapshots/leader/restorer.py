@@ -4,8 +4,6 @@ The target reads the snapshot into staging space, and the volume is held only to
 attempt that is interrupted therefore needs no undoing, and a new leader starts it again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable
@@ -111,7 +109,7 @@ class _Attempt:
                 await lease.confirm()
                 await stream.send({"commit": True})
                 await expect(stream, "end")
-            except (AlreadyExists, FailedPrecondition):  # refused, so what is there is somebody else's
+            except AlreadyExists, FailedPrecondition:  # refused, so what is there is somebody else's
                 self.status = replace(self.status, written=written)
                 raise
             await self._leader.submit(

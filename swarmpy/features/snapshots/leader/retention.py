@@ -1,7 +1,5 @@
 """Removes the snapshots that have expired or must give way, and frees their space."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Takes a snapshot of some volumes. Before a release, it reports the local copies and then stores them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Sequence

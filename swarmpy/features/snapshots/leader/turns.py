@@ -1,10 +1,7 @@
 """How snapshots of some volumes, which run at once and side by side, take turns with the other work."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Coroutine
-from typing import TypeVar
 
 from swarmpy.features.snapshots.plan import scopes
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
@@ -13,8 +10,7 @@ from swarmpy.model.objects import Repository
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
 
-T = TypeVar("T")
-Work = Callable[[], Coroutine[None, None, T]]
+type Work[T] = Callable[[], Coroutine[None, None, T]]
 
 
 class Turns:
@@ -42,7 +38,7 @@ class Turns:
                 await restic.gateway.discard_unfinished(repository)
                 await restic.init(repository)
 
-    async def with_repository(self, work: Work[T]) -> T:
+    async def with_repository[T](self, work: Work[T]) -> T:
         """Do work during which nothing may be stored. It begins again if it delays a release or a command."""
         while True:
             await self._leader.wait_until(lambda state: not scopes.running(state))
@@ -65,7 +61,7 @@ class Turns:
             if not (await self.unless(work(), are_taken)).cancelled():
                 return
 
-    async def unless(
+    async def unless[T](
         self, work: Coroutine[None, None, T], must_stop: Callable[[ClusterState], bool]
     ) -> asyncio.Task[T]:
         """Run `work` until it ends or must stop, and return its task. Its error is raised."""

@@ -1,7 +1,5 @@
 """The leader's loops. They wait for work, so that a cluster without any never imports its code."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

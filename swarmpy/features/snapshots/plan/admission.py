@@ -1,7 +1,5 @@
 """Admission of the snapshot settings, of requests for a snapshot, and of the leader's reports on one."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan import scopes

@@ -1,7 +1,5 @@
 """Prepares the cluster state of a snapshot for a restore on other machines."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

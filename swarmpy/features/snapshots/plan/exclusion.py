@@ -1,7 +1,5 @@
 """Which volumes snapshots leave out, as far as the cluster state tells."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Set
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """A snapshot's manifest and status, from what the nodes stored and from the previous manifest."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 

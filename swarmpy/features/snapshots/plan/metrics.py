@@ -1,7 +1,5 @@
 """The Prometheus metrics of snapshots."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.specs import SECOND

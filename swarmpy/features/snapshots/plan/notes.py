@@ -1,7 +1,5 @@
 """What `swarmpy explain` says about a service's snapshot command."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.labels.snapshots import COMMAND_LABEL

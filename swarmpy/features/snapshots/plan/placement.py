@@ -3,8 +3,6 @@
 Two nodes hold each, so no move or failover can bring a volume together with its only snapshots.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

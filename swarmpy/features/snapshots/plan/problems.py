@@ -1,7 +1,5 @@
 """Snapshots that failed, are overdue or suspended, and a repository that is damaged or keeps growing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import partial

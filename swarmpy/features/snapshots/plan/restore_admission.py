@@ -1,7 +1,5 @@
 """Admission of the commands that request, cancel, report on and complete restores of volumes."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan import restore_planner

@@ -3,8 +3,6 @@
 features/snapshots/leader/restorer.py carries the restores out.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Problems with the volumes of a cluster that was restored from a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem

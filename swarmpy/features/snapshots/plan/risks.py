@@ -1,7 +1,5 @@
 """The risk that a volume's data is lost with its disk, for `status` and `doctor --cluster`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby
 from operator import itemgetter

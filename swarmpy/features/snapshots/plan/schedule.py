@@ -1,7 +1,5 @@
 """What the leader does next about snapshots. Times are wall-clock ns."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Snapshots that have a scope: what they read, and in which order they run."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan.exclusion import excluded_names

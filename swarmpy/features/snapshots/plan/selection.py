@@ -1,7 +1,5 @@
 """Which volumes a snapshot holds, and which of them it must read at one instant."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """How well each volume is protected, for `volume ls`, the dashboard, metrics and problems."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

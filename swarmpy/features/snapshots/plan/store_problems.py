@@ -1,7 +1,5 @@
 """What `status` says of the built-in repository."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from swarmpy.features.snapshots.plan.placement import holders_of, homes

@@ -3,8 +3,6 @@
 The cluster's weeks are counted from its creation, and take the parts in turn. Times are wall-clock ns.
 """
 
-from __future__ import annotations
-
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.plan.status import latest
 from swarmpy.model.objects import Snapshot

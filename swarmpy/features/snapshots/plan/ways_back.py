@@ -1,7 +1,5 @@
 """The commands that return data to a snapshot, for clients to show."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable
 

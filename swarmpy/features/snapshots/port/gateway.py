@@ -1,7 +1,5 @@
 """The gateway: a node's only way to the snapshots' storage, through a manager."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager

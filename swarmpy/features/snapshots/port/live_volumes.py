@@ -1,7 +1,5 @@
 """The interface for reading volumes consistently while containers write to them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The interface to restic repositories."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
@@ -105,7 +103,7 @@ class Restic(Protocol):
         `background` is for bulk data, which is stored at low priority, as volumes are.
         """
 
-    def dump(self, repository: Repository, snapshot: str, path: str) -> AsyncGenerator[bytes, None]:
+    def dump(self, repository: Repository, snapshot: str, path: str) -> AsyncGenerator[bytes]:
         """Yield a file of a snapshot. An error can follow the last chunk."""
 
     async def restore(self, repository: Repository, snapshot: str, target: str) -> None:

@@ -1,7 +1,5 @@
 """What the built-in repository needs: a node's files, and a manager's way to the nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol

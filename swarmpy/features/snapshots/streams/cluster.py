@@ -4,8 +4,6 @@ The backup's passphrase is the repository's password, so a restore needs nothing
 Everything here raises ResticError or ClusterError.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import tarfile
@@ -97,7 +95,7 @@ async def _save_images(
     return saved.id
 
 
-async def pack_blobs(store: BlobStore, blobs: Sequence[Blob]) -> AsyncGenerator[bytes, None]:
+async def pack_blobs(store: BlobStore, blobs: Sequence[Blob]) -> AsyncGenerator[bytes]:
     """Yield a tar archive with the file sha256/HEX for each blob."""
     for blob in blobs:
         entry = tarfile.TarInfo(blob.digest.replace(":", "/"))
@@ -180,7 +178,7 @@ class _Reader:
         self._rest = b""
         self._received = 0
 
-    async def take(self, size: int) -> AsyncGenerator[bytes, None]:
+    async def take(self, size: int) -> AsyncGenerator[bytes]:
         while size:
             if not self._rest:
                 self._rest = await anext(self._chunks, b"")

@@ -1,7 +1,5 @@
 """Opens the gateway for a node, and switches an upgraded cluster to it. See docs/design/snapshots.md."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager

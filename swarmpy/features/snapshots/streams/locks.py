@@ -1,7 +1,5 @@
 """Removes the locks that this cluster's restic processes left in a repository when they were killed."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """The managers' short requests to nodes about snapshots: testing a repository, and removing local copies."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Finds, reads and writes the manifests in a repository (model/snapshots.py)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import aclosing
 

@@ -5,8 +5,6 @@ first struck from the record, unless all do. A listing is the union of the holde
 against the hash in its name, so one holder can neither hide nor change a file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

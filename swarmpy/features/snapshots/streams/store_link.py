@@ -1,7 +1,5 @@
 """A manager's `STORE` streams to the nodes, and the framing of content that both ends use."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable
@@ -79,7 +77,7 @@ class Links:
                 answers[node.id] = decoding.from_json(answer or b"", kind) if kind else answer
             except ResticError as error:
                 errors.append(str(error))
-            except (msgspec.MsgspecError, UnicodeDecodeError):
+            except msgspec.MsgspecError, UnicodeDecodeError:
                 errors.append(f"node {node.hostname} sent a malformed reply")
 
         await asyncio.gather(*map(ask, nodes))

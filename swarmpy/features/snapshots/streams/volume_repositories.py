@@ -4,8 +4,6 @@ A node can add anything to the repository of its volume. Nothing that it wrote t
 and a failure in one repository does not stop the work on the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Has the steps of a stack's plan applied: by the leader as a release, or else one by one."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from itertools import groupby

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/stacks`: validate and deploy all objects of a stack in one request."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The survey of the nodes that a deployment's planner needs."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarmpy.api.volumes import image_volumes

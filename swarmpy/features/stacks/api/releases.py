@@ -1,7 +1,5 @@
 """`/swarmpy/v1/stacks/{name}/releases`, `/diff` and `/rollback`: a stack's history, and going back."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What `stack deploy` tells the daemon about bind sources, since only the client has the project's folder."""
 
-from __future__ import annotations
-
 import base64
 import os
 import stat
@@ -70,7 +68,7 @@ def _has_content(path: Path) -> bool:
     try:
         with os.scandir(path) as entries:
             return any(entry.name not in PLACEHOLDER_FILES for entry in entries)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return os.path.exists(path)
 
 

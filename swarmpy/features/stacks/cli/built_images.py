@@ -1,7 +1,5 @@
 """The images of a stack's `build` sections: builds and pushes them, or finds the ones pushed earlier."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import Any
 

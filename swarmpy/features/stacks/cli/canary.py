@@ -1,7 +1,5 @@
 """`swarmpy stack promote | abort`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.service.canary import request, wait
 from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.client.api import Client

@@ -1,7 +1,5 @@
 """`swarmpy stack deploy` and `stack config`: load Compose files, pin images, and send the whole stack."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Collection, Iterator, Mapping

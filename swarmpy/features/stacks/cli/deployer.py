@@ -1,7 +1,5 @@
 """What `stack deploy` does first for a deployer whose file has `build` sections."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from swarmpy import compose

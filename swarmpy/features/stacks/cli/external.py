@@ -1,7 +1,5 @@
 """Checks that a stack's external networks have the isolation and encryption that the file asks for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 

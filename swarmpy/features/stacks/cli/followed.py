@@ -1,7 +1,5 @@
 """What the lists of stacks and releases say about the stacks that follow a git repository."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.format.human import escape_control, time_ago, truncate

@@ -1,7 +1,5 @@
 """What git knows of a project's folder: its commit, and its files."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess
@@ -16,7 +14,7 @@ def _git(directory: str, *arguments: str) -> bytes:
         return subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, timeout=TIMEOUT, check=True
         ).stdout
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return b""
 
 

@@ -1,7 +1,5 @@
 """`swarmpy stack ls | ps | services | rm`. As in Swarm, a stack is the set of objects with its label."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections import Counter

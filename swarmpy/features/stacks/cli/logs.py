@@ -1,7 +1,5 @@
 """`swarmpy stack logs`: the logs of a stack's services, which the daemon merges by time."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.service.log_search import OUTPUT_PATH, search_query
 from swarmpy.cli.commands.service.logs import build_query, print_frames, slot_width
 from swarmpy.cli.commands.service.table import LOGS_FLAGS

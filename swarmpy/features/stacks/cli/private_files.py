@@ -1,7 +1,5 @@
 """Finds the private files that a build would copy into its image along with the project."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

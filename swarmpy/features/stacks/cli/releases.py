@@ -1,7 +1,5 @@
 """`swarmpy stack history | diff | rollback`, and waiting for the end of a release."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator

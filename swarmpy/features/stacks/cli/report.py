@@ -1,7 +1,5 @@
 """The output of `stack deploy`: every change, and every difference from the file that remains."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """The part of a deployment's request that comes from the Compose files."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy import compose

@@ -1,7 +1,5 @@
 """Command definitions for `swarmpy stack`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.common_flags import FILTERS, FORMAT, PS_FLAGS, QUIET_IDS
 from swarmpy.cli.commands.service.flags import DETACH, QUIET
 from swarmpy.cli.commands.service.table import LOGS_FLAGS

@@ -1,7 +1,5 @@
 """Reads a project's file or folder as the entries of a bundle (model/bundles.py)."""
 
-from __future__ import annotations
-
 import base64
 import os
 import stat

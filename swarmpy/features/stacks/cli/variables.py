@@ -1,7 +1,5 @@
 """The refusal of a deployment that would take a variable away from a running service."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarmpy.cli.format.human import escape_control

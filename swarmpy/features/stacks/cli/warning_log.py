@@ -1,7 +1,5 @@
 """The warnings of a deployment. Those that the last one has printed shrink to one line."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Self
 

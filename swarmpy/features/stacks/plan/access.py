@@ -4,8 +4,6 @@ Planning asks the nodes about bind sources and compares the content of secrets. 
 the stack has no right to. The plan's commands are then checked like any others.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """All that keeps a stack from being deployed, collected so that one try reports it with one `grant add`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 

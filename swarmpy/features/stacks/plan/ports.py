@@ -1,7 +1,5 @@
 """Leaves out the ports that a Compose file publishes for development, in a stack that has a route."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, Remarks, Stack

@@ -3,8 +3,6 @@
 Their specs have no trace of the key, so they are found in the release's record of optional keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 
 from swarmpy.features.stacks.plan.deploy.model import key_id

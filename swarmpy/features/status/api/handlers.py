@@ -1,7 +1,5 @@
 """`/swarmpy/v1/overview`: whether all is well. Every node answers, with or without a quorum."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from aiohttp import web

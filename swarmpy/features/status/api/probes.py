@@ -1,7 +1,5 @@
 """Short probes of the nodes, because the cluster's state shows a hung node only after its timeout."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """The parts of the overview as JSON. What is not known is null."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 

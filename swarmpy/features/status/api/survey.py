@@ -1,7 +1,5 @@
 """Collects one overview. Every wait has a short timeout, after which that part is reported as unknown."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Generator
 
@@ -183,6 +181,6 @@ class Survey:
         try:
             async with asyncio.timeout(HISTORY_TIMEOUT):
                 totals = await query.run(count)
-        except (TimeoutError, HttpError):
+        except TimeoutError, HttpError:
             return None
         return None if query.header()["notices"] else totals

@@ -1,7 +1,5 @@
 """The handler for `swarmpy status`."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys
@@ -46,7 +44,7 @@ def _read(client: Client, stack: str) -> Json:
             detail = "create a cluster here, or reach yours with 'swarmpy -H ssh://USER@MANAGER status'"
             return _unknown("Not set up on this machine", detail, "sudo swarmpy init")
         return _unknown("Not reachable", " ".join(error.message.split()), _DAEMON_LOG, node)
-    except (RequestTimeoutError, ConnectionLostError):
+    except RequestTimeoutError, ConnectionLostError:
         detail = f"{client.host} took the request, but sent no answer; another manager may"
         return _unknown("Not responding", detail, _DAEMON_LOG, node)
     except ApiError as error:

@@ -1,7 +1,5 @@
 """The text of `swarmpy status`: the verdict, the cluster, its sites and its problems."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterator

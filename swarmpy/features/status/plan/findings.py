@@ -1,7 +1,5 @@
 """Which problems the overview lists, which of them count, and its verdict."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal

@@ -1,7 +1,5 @@
 """The findings of a node that cannot read the cluster's current state."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The command that shows more about each kind of problem. Unlike a problem's fix, it is always safe."""
 
-from __future__ import annotations
-
 import shlex
 from dataclasses import dataclass, replace
 

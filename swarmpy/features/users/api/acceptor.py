@@ -1,7 +1,5 @@
 """The listening sockets, and the fair queue in which accepted connections wait for their handshake."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

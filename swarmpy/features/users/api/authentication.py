@@ -1,7 +1,5 @@
 """Finds the user behind a credential, and limits and audits failed logins."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 
@@ -69,7 +67,7 @@ class Authenticator:
         try:
             async with asyncio.timeout(self._leader_seconds):
                 return await self._control.read_state_and_managers()
-        except (ClusterError, TimeoutError):
+        except ClusterError, TimeoutError:
             raise NotServedError(
                 "this manager has no contact with a leader, so it cannot check credentials: try again, or "
                 "use another manager"

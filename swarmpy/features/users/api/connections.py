@@ -4,8 +4,6 @@ Handshakes run in threads, where OpenSSL releases the GIL, so they take no time 
 connection that has presented a valid credential is relayed to the HTTP server, through a socket pair.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -19,7 +17,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
-from typing import TypeVar
 
 from aiohttp import web
 
@@ -41,8 +38,6 @@ from swarmpy.ports import ControlPlane
 from swarmpy.ports.audit import current_caller, current_user, log_audit
 from swarmpy.ports.cluster import unused_read
 from swarmpy.state.cluster_state import ClusterState
-
-T = TypeVar("T")
 
 MAX_HEADERS = 64
 _WEBHOOK = re.compile(r"POST /swarmpy/v1/hooks/[A-Za-z0-9][A-Za-z0-9_.-]*")
@@ -322,7 +317,7 @@ def _refuse(tls: TlsConnection, error: HttpError) -> None:
                 return
 
 
-async def _in_thread(work: Callable[[], T]) -> T:
+async def _in_thread[T](work: Callable[[], T]) -> T:
     """Run `work` in a thread of its own. The default executor has few, and other work needs them."""
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()

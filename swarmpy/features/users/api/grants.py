@@ -1,7 +1,5 @@
 """`/swarmpy/v1/grants` and `/swarmpy/v1/permissions`: the grants of stacks, and what the caller may do."""
 
-from __future__ import annotations
-
 import msgspec
 from aiohttp import web
 

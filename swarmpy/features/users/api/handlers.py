@@ -1,7 +1,5 @@
 """`/swarmpy/v1/users` and `/swarmpy/v1/listener`. A credential appears in one reply, and never again."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

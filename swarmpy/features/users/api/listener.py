@@ -1,7 +1,5 @@
 """A manager's TLS listener: its port, its certificate and its connections, kept as the cluster state says."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -3,8 +3,6 @@
 Threads would add two wake-ups to every request, which take milliseconds on a busy manager.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import suppress

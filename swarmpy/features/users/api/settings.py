@@ -1,7 +1,5 @@
 """The TLS listener's limits and timeouts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass

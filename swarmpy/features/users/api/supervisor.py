@@ -1,7 +1,5 @@
 """Runs the TLS listener while this node is a manager and the cluster wants one. Otherwise it only watches."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from contextvars import Context

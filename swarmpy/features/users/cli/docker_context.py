@@ -1,7 +1,5 @@
 """The archive that `docker context import` reads. It has a client certificate, as it cannot hold a token."""
 
-from __future__ import annotations
-
 import io
 import json
 import tarfile

@@ -1,7 +1,5 @@
 """Handlers for `swarmpy grant`."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from swarmpy.cli.format.output import echo_lines, print_list, warn

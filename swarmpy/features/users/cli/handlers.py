@@ -1,7 +1,5 @@
 """Handlers for `swarmpy user`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn

@@ -1,7 +1,5 @@
 """Command definitions for `swarmpy user`."""
 
-from __future__ import annotations
-
 import re
 
 from swarmpy.cli.commands.common_flags import FORMAT

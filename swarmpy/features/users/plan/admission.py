@@ -1,7 +1,5 @@
 """Admission of users and of the settings of the API's TLS listener."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

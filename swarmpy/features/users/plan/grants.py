@@ -1,7 +1,5 @@
 """Admission of changes to a stack's grants."""
 
-from __future__ import annotations
-
 from swarmpy.features.users.plan.admission import check_stack_name
 from swarmpy.model import commands as c
 from swarmpy.model.errors import InvalidArgument, NotFound

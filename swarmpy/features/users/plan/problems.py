@@ -1,7 +1,5 @@
 """Users whose access is about to expire."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.plan.problem_types import DAY, Facts, Problem

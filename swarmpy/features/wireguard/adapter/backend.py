@@ -1,7 +1,5 @@
 """What the kernel's WireGuard and wireguard-go have in common. All calls block, and raise OSError."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Protocol

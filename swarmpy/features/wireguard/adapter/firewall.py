@@ -11,8 +11,6 @@ The rules match the device by name, so they also hold while it is missing.
 While the tunnel carries the overlays, VXLAN is neither accepted nor sent on any other link.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 

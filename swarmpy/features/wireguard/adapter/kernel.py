@@ -1,7 +1,5 @@
 """The kernel's WireGuard, through pyroute2."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Generator, Sequence

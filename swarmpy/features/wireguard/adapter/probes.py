@@ -1,7 +1,5 @@
 """Sockets that test paths: ICMP echoes inside the tunnel, and datagrams outside it. No call blocks."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

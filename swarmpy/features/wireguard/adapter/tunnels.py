@@ -5,15 +5,12 @@ fragments or reports what a path would silently drop. That of the probe addresse
 probes can find out when a path carries more again.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from swarmpy.adapters.linux import ip_config
 from swarmpy.adapters.linux.iproute import iproute
@@ -39,8 +36,6 @@ from swarmpy.model.network.tunnels import (
 )
 from swarmpy.plan.network.host_usage import MIN_ROUTE_PREFIX
 from swarmpy.ports import NetworkError
-
-T = TypeVar("T")
 
 MISSING = (
     "this kernel has no WireGuard, and wireguard-go is not installed: use a kernel with the module "
@@ -87,7 +82,7 @@ class WireGuardTunnels:
         self.close()
         await self._run(self._clear)
 
-    async def _run(self, job: Callable[..., T], *args: object) -> T:
+    async def _run[T](self, job: Callable[..., T], *args: object) -> T:
         def locked() -> T:
             with self._lock:
                 return run_in_netns(self._host, job, *args)
@@ -180,7 +175,7 @@ class WireGuardTunnels:
 
     # ------------------------------------------------------------ probes
 
-    def _open(self, make: Callable[..., T], *args: object) -> T:
+    def _open[T](self, make: Callable[..., T], *args: object) -> T:
         return make(*args) if self._host == PROCESS_NETNS else run_in_netns(self._host, make, *args)
 
     def link_mtu(self, endpoint: str) -> int:

@@ -3,8 +3,6 @@
 The program detaches itself, so it outlives the daemon. It exits when its device is deleted.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import shutil
@@ -63,7 +61,7 @@ class UserspaceBackend:
         """Return the device's state, or None if no program serves its socket."""
         try:
             reply = self._request(["get=1"])
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             return None
         priority.protect_running("wireguard-go", self._device)
         try:

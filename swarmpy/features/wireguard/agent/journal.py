@@ -1,7 +1,5 @@
 """The file from which a node brings its tunnel up without the leader."""
 
-from __future__ import annotations
-
 import logging
 
 import msgspec

@@ -1,7 +1,5 @@
 """Starts the tunnel's reconciler on a node that has a tunnel, so that other nodes never import it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING

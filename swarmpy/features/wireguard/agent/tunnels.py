@@ -3,8 +3,6 @@
 The configuration, keys and working endpoints are saved, so the tunnel needs no leader after a reboot.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/net/peers`: the path between every two nodes."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from swarmpy.api import lookup, render

@@ -1,7 +1,5 @@
 """`/swarmpy/v1/underlay`: whether overlay traffic goes through WireGuard, its settings and its keys."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from swarmpy.api import render

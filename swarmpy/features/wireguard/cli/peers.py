@@ -1,7 +1,5 @@
 """`swarmpy net peers`: list the WireGuard path between every two nodes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.cli.format.human import human_duration

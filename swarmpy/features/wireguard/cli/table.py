@@ -1,7 +1,5 @@
 """The command that joins the group `swarmpy net`."""
 
-from __future__ import annotations
-
 from swarmpy.cli.commands.common_flags import FORMAT
 from swarmpy.cli.parser.definitions import Command
 

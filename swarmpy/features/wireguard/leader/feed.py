@@ -1,7 +1,5 @@
 """Sends each node its tunnel's configuration, and collects the reports. Every manager imports this."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Sequence

@@ -3,8 +3,6 @@
 Reports stay in memory, and only the decisions that follow from them are committed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The tunnel's subnet, and each node's two addresses in it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
 

@@ -1,7 +1,5 @@
 """Admission of the WireGuard underlay's settings, key rotations, joining nodes and the nodes' reports."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.wireguard.plan import addresses, paths, switching

@@ -1,7 +1,5 @@
 """The commands of the WireGuard underlay, and what it adds to those of the core."""
 
-from __future__ import annotations
-
 from swarmpy.features.wireguard.plan import admission
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition

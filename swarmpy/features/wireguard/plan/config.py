@@ -1,7 +1,5 @@
 """Each node's tunnel configuration, derived from the cluster state."""
 
-from __future__ import annotations
-
 from swarmpy.features.wireguard.plan.addresses import probe_address
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.network import addressing

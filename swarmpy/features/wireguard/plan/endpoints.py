@@ -4,8 +4,6 @@ Each round sends ICMP echo requests through the tunnel. The peer's kernel answer
 while the peer's daemon restarts. Time is counted in rounds, so this node's own pauses count for nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 

@@ -4,8 +4,6 @@ WireGuard accepts a source address only from the peer that it routes the address
 only while both ends use the same path, so the leader chooses it, and only while it can tell both.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 from contextlib import suppress

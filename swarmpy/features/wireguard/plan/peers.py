@@ -1,7 +1,5 @@
 """What `net peers` and `net doctor` make of the nodes' tunnel reports."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import combinations

@@ -1,7 +1,5 @@
 """Nodes whose WireGuard tunnel does not work, or that need one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.features.wireguard.plan.addresses import is_public

@@ -1,7 +1,5 @@
 """Switching the underlay: every pair's new path is checked first, and nothing changes if one fails."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import permutations

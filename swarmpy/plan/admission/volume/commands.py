@@ -1,7 +1,5 @@
 """Admission of volume commands: holds, the commit of a move, and records of imports and removals."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.commands import (

@@ -1,7 +1,5 @@
 """Changes of a spec that put a task on other storage than the volume that it has been writing to."""
 
-from __future__ import annotations
-
 import posixpath
 import shlex
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Admission of the commands that request, cancel and report on the leader's volume moves."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.commands import CancelMove, MoveVolume, ReportMove, Result

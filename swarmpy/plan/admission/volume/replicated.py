@@ -1,7 +1,5 @@
 """Checks of the label with which a service asks for replicated volumes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument

@@ -1,7 +1,5 @@
 """Admission of services with shared volumes: what a command makes shared, and what it says about that."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 On another node, that replica would serve clients from an empty volume of the same name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.errors import FailedPrecondition

@@ -3,8 +3,6 @@
 Driver options can contain passwords, so no warning shows their values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain, count, islice
 

@@ -5,8 +5,6 @@ container whose attachment is missing (because its node was down for a long time
 An attachment whose container is gone is released.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 

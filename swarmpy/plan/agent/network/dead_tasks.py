@@ -6,8 +6,6 @@ their next write, and for ever in a read, so a connection pool would stay unusab
 Silence alone proves nothing: a node whose daemon is stopped answers no probes, but its containers work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 from typing import NamedTuple
 

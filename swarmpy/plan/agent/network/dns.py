@@ -16,8 +16,6 @@ As an extension, `SLOT.SERVICE` resolves to the task in that slot. Unknown names
 unless all of the client's networks are internal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from ipaddress import ip_address

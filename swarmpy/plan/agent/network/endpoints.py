@@ -1,7 +1,5 @@
 """Endpoint options and DNS settings for attaching tasks and standalone containers to networks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -4,8 +4,6 @@ A new peer is allowed and gets its IPsec state before any traffic is sent to it.
 only after traffic to it has stopped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 

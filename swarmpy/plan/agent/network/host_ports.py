@@ -1,7 +1,5 @@
 """Host-mode ports: which are bound on this node, and which may have stale conntrack entries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Set
 from dataclasses import replace
 

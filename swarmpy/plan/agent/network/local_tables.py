@@ -3,8 +3,6 @@
 Covers links, forwarding entries, sandbox load balancers and the routing mesh.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 from enum import Enum, auto

@@ -4,8 +4,6 @@ Heartbeats and peer probes have their own ports, so they pass where VXLAN or ESP
 through the overlays, and kernels answer them, so a stalled or stopped daemon changes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from typing import NamedTuple
 

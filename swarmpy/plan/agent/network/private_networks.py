@@ -5,8 +5,6 @@ network, before it asks ours. That cannot be turned off. But an Engine network i
 so a task that has one to itself is on the same overlay, and only our resolver knows its names there.
 """
 
-from __future__ import annotations
-
 _SEPARATOR = "+"
 """No cluster network's name has it. It sorts before their characters, which keeps the order of interfaces."""
 _SORTS_LAST = "~"

@@ -17,8 +17,6 @@ Rules against false positives:
 - A node that is isolated or late itself starts its counts again, and probes no peer faster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from math import inf
 from typing import NamedTuple

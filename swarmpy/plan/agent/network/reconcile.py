@@ -4,8 +4,6 @@ Pure and level-triggered, so it repairs any difference regardless of its cause. 
 new destination is reachable before anything refers to it, and nothing refers to one that is being removed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field
 from functools import cached_property

@@ -5,8 +5,6 @@ a probe for each route. The leader says which answer is enough (see `http_routes
 earlier tasks answered, so a running task is probed at a slowing rate until it has passed once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol

@@ -4,8 +4,6 @@ Maps every supported field of the task template, adds the labels by which contai
 rejects unsupported settings.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 The node reports their names and which of them are empty, and does not delete those that hold data.
 """
 
-from __future__ import annotations
-
 import posixpath
 
 from swarmpy.model import storage

@@ -4,8 +4,6 @@ The layer is lost with the task. It is searched only when a task is replaced on 
 replica of a service, because the Engine compares the whole file system for that.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Collection, Iterable
 

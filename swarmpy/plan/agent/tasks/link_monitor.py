@@ -4,8 +4,6 @@ The Engine attaches endpoints only at start, so a removed veth pair cannot be re
 be replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

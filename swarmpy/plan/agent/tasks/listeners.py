@@ -4,8 +4,6 @@ A task that is being replaced reports how many listeners it has. Its replacement
 has as many. Only the number is compared, so a release may change a port or a socket's path.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from swarmpy.model.messages import AssignedTask

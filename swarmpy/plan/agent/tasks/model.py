@@ -1,7 +1,5 @@
 """The task planner's input types and actions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

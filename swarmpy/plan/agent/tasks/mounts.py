@@ -4,8 +4,6 @@ The files live in a tmpfs directory per task (`ports.TaskMounts`) and are bind-m
 this appears in the stored spec.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Resolution of interface names to addresses in a container's host port bindings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -8,8 +8,6 @@ task must then also answer; see `answers`. A task that another service waits for
 port that its image exposes, as a database does only after it has initialized.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol

@@ -7,8 +7,6 @@ once converged. The worker handles concurrency limits and retries.
     an error before starting: rejected; desired >= shutdown: stopped, then shutdown
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

@@ -5,8 +5,6 @@ for the acknowledgements and tells the node to stop them, as in any other stop. 
 if no leader reacts. All times are seconds since the shutdown began.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarmpy.model.lifecycle import TaskState

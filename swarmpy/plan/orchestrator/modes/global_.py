@@ -1,7 +1,5 @@
 """Global services: exactly one task on every eligible node."""
 
-from __future__ import annotations
-
 from swarmpy.model.lifecycle import Availability, TaskState
 from swarmpy.model.objects import Service
 from swarmpy.plan.nodes.eligibility import ineligible_reason

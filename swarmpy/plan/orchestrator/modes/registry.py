@@ -4,8 +4,6 @@ Restarts, placement and task history are the same in all modes. A job is a servi
 their slots and are not restarted; updating it discards all tasks and starts a new iteration.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 
 from swarmpy.model.lifecycle import TaskState

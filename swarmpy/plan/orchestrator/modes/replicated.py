@@ -1,7 +1,5 @@
 """Scaling of replicated services: adding and removing slots, including those of removed services."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Set
 from itertools import islice

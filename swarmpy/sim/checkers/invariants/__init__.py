@@ -4,8 +4,6 @@ The simulator checks them at every step, as do the planners' tests. They are saf
 (a drained node empties, an update finishes) is checked elsewhere.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 

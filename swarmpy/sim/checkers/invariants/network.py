@@ -3,8 +3,6 @@
 The simulator checks the nodes' kernel state separately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 

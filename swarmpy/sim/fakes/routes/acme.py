@@ -1,7 +1,5 @@
 """An ACME CA that all simulated machines share, with the DNS and port 80 that it validates against."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

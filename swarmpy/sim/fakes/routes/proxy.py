@@ -1,7 +1,5 @@
 """A fake of the routes' proxy. It matches, holds and tracks requests, but applies no other options."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 from collections import Counter

@@ -1,7 +1,5 @@
 """Simulated `StoredFiles`."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarmpy.model.specs import SECOND

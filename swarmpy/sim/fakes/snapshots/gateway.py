@@ -1,7 +1,5 @@
 """Simulated `Gateway`, for a fake restic that keeps all repositories' snapshots in one table."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress

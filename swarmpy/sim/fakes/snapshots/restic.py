@@ -1,7 +1,5 @@
 """Simulated `Restic` and `LiveVolumes`, as far as taking snapshots and their retention need."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import hashlib
@@ -104,7 +102,7 @@ class SimRestic:
             return [item for key, item in self.on_nodes.items() if f"snapshots/{key}" in names]
         return [item for item in self.stored.values() if not item.directory]
 
-    async def dump(self, _repository: Repository, snapshot: str, _path: str) -> AsyncGenerator[bytes, None]:
+    async def dump(self, _repository: Repository, snapshot: str, _path: str) -> AsyncGenerator[bytes]:
         """See `Restic.dump`."""
         if snapshot not in self.stored and snapshot not in self.on_nodes:
             raise ResticError(f"no matching ID found for prefix {snapshot[:8]}")

@@ -1,7 +1,5 @@
 """The interface between the cluster scenario and a feature's workload."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Any

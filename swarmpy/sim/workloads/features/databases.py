@@ -1,7 +1,5 @@
 """A database with default settings that is updated, moved and stored in snapshots."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

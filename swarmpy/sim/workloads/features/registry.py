@@ -1,7 +1,5 @@
 """The features by name, and the choice of some for a seed."""
 
-from __future__ import annotations
-
 import random
 
 from swarmpy.sim.workloads.features.base import Feature

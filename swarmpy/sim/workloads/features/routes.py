@@ -1,7 +1,5 @@
 """Routes with certificates, on the services that the ordinary clients update, roll back and remove."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any

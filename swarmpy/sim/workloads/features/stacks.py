@@ -1,7 +1,5 @@
 """Releases and rollbacks of a stack, with and without canaries."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from functools import partial

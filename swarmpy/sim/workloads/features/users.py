@@ -1,7 +1,5 @@
 """Users and their tokens, which the listener's own `Authenticator` checks on any manager."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.api.errors import HttpError

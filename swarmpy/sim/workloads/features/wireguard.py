@@ -1,7 +1,5 @@
 """The WireGuard underlay: key rotations, and switches in both directions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import permutations
 

@@ -1,7 +1,5 @@
 """Fixtures for the two implementations. Only `stock` may unpickle, and its clock is patched."""
 
-from __future__ import annotations
-
 import asyncio
 import warnings
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A scripted harness for time, links and members, without threads, sockets or a real clock."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from pathlib import Path

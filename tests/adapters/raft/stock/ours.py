@@ -1,7 +1,5 @@
 """swarmpy's driver, core and store under the harness, which triggers each iteration."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Callable, Mapping

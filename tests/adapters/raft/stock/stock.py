@@ -1,7 +1,5 @@
 """Unmodified `pysyncobj.SyncObj` on the harness's clock, random source and links."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each command is applied once and gets one reply."""
 
-from __future__ import annotations
-
 from tests.adapters.raft.stock.conftest import ClusterFactory
 from tests.adapters.raft.stock.harness import ScriptedCluster
 

@@ -1,7 +1,5 @@
 """Durability of entries and votes across crashes, power loss and file corruption."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Elections, and stale reads from a deposed leader."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from tests.adapters.raft.stock.conftest import ClusterFactory

@@ -1,7 +1,5 @@
 """Membership changes."""
 
-from __future__ import annotations
-
 from tests.adapters.raft.stock.conftest import ClusterFactory
 from tests.adapters.raft.stock.harness import ScriptedCluster
 

@@ -1,7 +1,5 @@
 """Acknowledged writes that stock pysyncobj loses with a FIFO network and healthy disks."""
 
-from __future__ import annotations
-
 import pytest
 
 from swarmpy.adapters.raft.consensus.state import SafetyError

@@ -1,7 +1,5 @@
 """Pickles that run code, fed to every input of stock pysyncobj and of swarmpy's core."""
 
-from __future__ import annotations
-
 import gzip
 import pickle
 import struct

@@ -5,8 +5,6 @@ logs are compacted. Safety must not depend on FIFO delivery, because two connect
 already violate it.
 """
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -3,8 +3,6 @@
 They are not progress output, so --quiet does not suppress them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any

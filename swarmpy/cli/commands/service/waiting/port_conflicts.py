@@ -4,8 +4,6 @@ Nodes report their ports every few seconds, so the daemon's reply to a change mi
 just begun to listen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -5,8 +5,6 @@ Neither that nor Ctrl-C stops the operation. On a terminal, lines are redrawn in
 prints a new line.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import sys

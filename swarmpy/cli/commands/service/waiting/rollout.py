@@ -4,8 +4,6 @@ For a stack's release, the manager judges each service (plan/diagnostics/release
 its verdict. The rules here decide only for changes without one, such as `secret update`.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Collection, Iterable

@@ -1,7 +1,5 @@
 """When a wait for a service gives up: its tasks keep failing, fit no node, or wait for a sick one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarmpy.model.limits import (

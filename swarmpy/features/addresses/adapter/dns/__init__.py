@@ -4,8 +4,6 @@ The providers have the names and options of Lexicon's, so that one secret serves
 not used: it cannot replace a set in one step, list records over RFC 2136, or keep Cloudflare's `proxied`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

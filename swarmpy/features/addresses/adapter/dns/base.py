@@ -1,7 +1,5 @@
 """What the providers have in common: their interface, and requests to a JSON API."""
 
-from __future__ import annotations
-
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Cloudflare's API, in which each address is a record with an ID of its own."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import Any
 from urllib.parse import urlencode

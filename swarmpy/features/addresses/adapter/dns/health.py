@@ -1,7 +1,5 @@
 """Requests a node's health path at its public address, as a visitor would reach it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import aiohttp

@@ -1,7 +1,5 @@
 """The HTTP API of the PowerDNS Authoritative Server, which replaces a set in one transaction."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

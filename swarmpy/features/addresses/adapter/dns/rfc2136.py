@@ -1,7 +1,5 @@
 """Dynamic updates (RFC 2136) with TSIG. A change is one update, with the old set as its prerequisite."""
 
-from __future__ import annotations
-
 import dns.asyncquery
 import dns.exception
 import dns.flags
@@ -56,7 +54,7 @@ class Rfc2136Records(Records):
         try:
             algorithm, name, secret = self.required("auth_token").split(":")
             key = dns.tsig.Key(name, secret, algorithm)
-        except (ValueError, dns.exception.DNSException):
+        except ValueError, dns.exception.DNSException:
             key = None
         if key is None or key.algorithm not in dns.tsig.mac_sizes:
             raise DnsError("auth_token must be ALGORITHM:KEY_NAME:SECRET, as in hmac-sha256:swarmpy:BASE64")

@@ -1,7 +1,5 @@
 """Amazon Route 53. botocore blocks and is large, so each call runs in a child process that can be killed."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

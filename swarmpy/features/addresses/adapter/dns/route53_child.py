@@ -1,7 +1,5 @@
 """The process that calls Route 53. It reads one request as JSON, and writes one reply."""
 
-from __future__ import annotations
-
 import json
 import sys
 from ipaddress import ip_address

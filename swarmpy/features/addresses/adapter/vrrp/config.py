@@ -1,7 +1,5 @@
 """Renders keepalived's configuration for one floating address. Pure."""
 
-from __future__ import annotations
-
 import ipaddress
 from pathlib import Path
 

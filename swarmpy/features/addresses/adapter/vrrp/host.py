@@ -1,7 +1,5 @@
 """Finds a node's keepalived instances, and loads their code when the node first needs it."""
 
-from __future__ import annotations
-
 import ipaddress
 from pathlib import Path
 

@@ -1,13 +1,10 @@
 """The VRRP instance of one floating address, run by a keepalived of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -19,8 +16,6 @@ from swarmpy.features.addresses.port.vrrp import Link, VrrpError
 from swarmpy.model.labels.routes import HEALTH_PATH
 from swarmpy.model.network.floating import Assignment, Survey
 from swarmpy.ports import NetworkError
-
-T = TypeVar("T")
 
 HEALTH_TIMEOUT = 2.0
 _IFINDEX_FILE = "ifindex"
@@ -161,6 +156,6 @@ def _failing_to(operation: str) -> Generator[None]:
         raise VrrpError(f"cannot {operation}: {error}") from None
 
 
-async def _in_thread(operation: str, function: Callable[[], T]) -> T:
+async def _in_thread[T](operation: str, function: Callable[[], T]) -> T:
     with _failing_to(operation):
         return await asyncio.to_thread(function)

@@ -1,7 +1,5 @@
 """Finds the interface for a floating address, and the address on the interfaces. Blocking."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import ipaddress

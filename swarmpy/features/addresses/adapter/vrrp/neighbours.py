@@ -4,8 +4,6 @@ It asks by ARP or neighbour discovery, which even a machine with a firewall must
 read from a raw IP socket, behind the node's own firewall, so the survey hears what keepalived would.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

@@ -3,8 +3,6 @@
 Addresses are in network byte order. The parsers accept any bytes.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 _ARP_FOR_IPV4 = bytes.fromhex("0001 0800 06 04")

@@ -4,8 +4,6 @@ A connection through the routing mesh depends on its conntrack entry, and not on
 The drained node therefore goes on serving it, if the new holder passes on the client's packets.
 """
 
-from __future__ import annotations
-
 import ipaddress
 
 from swarmpy.features.addresses.port.vrrp import Link

@@ -1,12 +1,10 @@
 """The ACME port. Its libraries are imported on first use, because only a leader with routes needs them."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from swarmpy.features.routes.port.acme import AcmeError, ChallengeType, OrderStatus
 from swarmpy.model.objects import AcmeAccount
@@ -15,7 +13,6 @@ from swarmpy.model.specs.dns_provider import DnsProvider
 if TYPE_CHECKING:
     from swarmpy.features.routes.adapter.acme.client import Session
 
-T = TypeVar("T")
 CALL_TIMEOUT = 180.0
 """Seconds for one step. Most DNS providers' clients set no timeout of their own."""
 
@@ -71,7 +68,7 @@ class AcmeClient:
         async with self._dns_lock:
             await _in_thread(lambda: dns_records.set_record(provider, host, value, present=present))
 
-    async def _call(self, account: AcmeAccount, step: Callable[[Session], T]) -> T:
+    async def _call[T](self, account: AcmeAccount, step: Callable[[Session], T]) -> T:
         def run() -> T:
             from swarmpy.features.routes.adapter.acme.client import open_session
 
@@ -81,7 +78,7 @@ class AcmeClient:
         return await _in_thread(run)
 
 
-async def _in_thread(work: Callable[[], T]) -> T:
+async def _in_thread[T](work: Callable[[], T]) -> T:
     """Run blocking work in a daemon thread, so that a slow server cannot delay the daemon's exit."""
     result: Future[T] = Future()
 

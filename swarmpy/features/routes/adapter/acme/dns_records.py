@@ -1,7 +1,5 @@
 """DNS-01 records, through the providers of Lexicon, which is the optional extra `dns`."""
 
-from __future__ import annotations
-
 from swarmpy.features.routes.adapter.acme.dns_refusals import change_record, describe, silence_lexicon
 from swarmpy.features.routes.port.acme import AcmeError
 from swarmpy.model.specs.dns_provider import DnsProvider

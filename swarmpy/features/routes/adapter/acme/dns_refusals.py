@@ -5,8 +5,6 @@ the record is already as wanted, so a doubtful change is settled by listing the 
 read back, because a listing that lags or has only its first page would then stop renewals that work.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Rehearses HTTP-01 validation, so that a name that cannot pass it costs none of the CA's limits."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets
@@ -51,7 +49,7 @@ async def _request(host: str, address: str, port: int, thumbprint: str) -> AcmeE
         if status == 200 and body.strip() == f"{token}.{thumbprint}".encode():
             return None
         answer = f"HTTP {status}"
-    except (aiohttp.ClientResponseError, aiohttp.ClientSSLError, ValueError):
+    except aiohttp.ClientResponseError, aiohttp.ClientSSLError, ValueError:
         answer = "an invalid reply"
     except (aiohttp.ClientError, OSError) as error:
         code = getattr(error, "errno", None)

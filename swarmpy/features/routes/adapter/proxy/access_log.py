@@ -1,7 +1,5 @@
 """The format of HAProxy's access log, and its parser."""
 
-from __future__ import annotations
-
 import re
 
 from swarmpy.features.routes.adapter.proxy.backends import RESUME

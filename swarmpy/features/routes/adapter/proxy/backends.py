@@ -11,8 +11,6 @@ instead: held ones, which may wait longer; uploads, whose clients could leave th
 that share the slots with a worker from before a reload.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

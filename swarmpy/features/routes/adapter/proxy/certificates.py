@@ -3,8 +3,6 @@
 A file is named for its host and content, so the names tell which certificates a running worker lacks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

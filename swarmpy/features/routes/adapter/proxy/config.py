@@ -4,8 +4,6 @@ One frontend finds a request's backend in a map, by the longest prefix of HOST/P
 backend (backends.py), and during a canary release a second one.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

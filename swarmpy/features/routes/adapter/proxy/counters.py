@@ -3,8 +3,6 @@
 The totals therefore never fall while the directory exists, whether HAProxy or the daemon is restarted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -78,7 +76,7 @@ class RequestTotals:
             name = backend.rpartition(":")[0]
             services.setdefault(name, stored.services.get(name, Versions()))
             if counts != (earlier := previous.backends.get(backend, Counts())):
-                added = Counts.of(list(map(_increase, earlier.values, counts.values)))
+                added = Counts.of(list(map(_increase, earlier.values, counts.values, strict=False)))
                 is_canary = backend.endswith(CANARY_SUFFIX)
                 services[name] += Versions(canary=added) if is_canary else Versions(stable=added)
             if left := _increase(previous.gave_up.get(backend, 0), gave_up.get(backend, 0)):

@@ -1,7 +1,5 @@
 """Loads the proxy's code when the node first needs it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

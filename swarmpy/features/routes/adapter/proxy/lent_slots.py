@@ -4,8 +4,6 @@ The current worker is told which slots the old ones still use, and requests.lua 
 of LENT_FILE expires, so a route does not depend on the daemon.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

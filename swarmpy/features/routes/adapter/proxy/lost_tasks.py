@@ -4,8 +4,6 @@ The kernel does it, so every worker meets an ordinary connection error, and retr
 HAProxy's own `shutdown session` gives no answer in newer versions, and so invites the client to try again.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 

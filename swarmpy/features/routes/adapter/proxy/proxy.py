@@ -6,8 +6,6 @@ process is compared with them, so a restarted daemon adopts it without a reload.
 program again, which is how an update of HAProxy or of its libraries takes effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -16,7 +14,6 @@ from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Collection, Mapping
 from contextlib import aclosing, suppress
 from pathlib import Path
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -52,7 +49,6 @@ from swarmpy.model.routes import NO_REQUESTS, Backend, ProxyConfig, Server
 from swarmpy.model.streams.access_log import AccessEntry
 from swarmpy.model.streams.traffic import PoolTraffic, TaskTraffic, Versions
 
-T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 LOAD_TIMEOUT = 30.0
@@ -566,7 +562,7 @@ def _dequeue_commands(wanted: Mapping[runtime.ServerKey, tuple[Backend, Server]]
     return [f"set maxconn server {'/'.join(key)} {limit:d}" for key, limit in limits if limit]
 
 
-async def _in_thread(job: Callable[[], T]) -> T:
+async def _in_thread[T](job: Callable[[], T]) -> T:
     """Run `job` to its end even if the caller is cancelled, so that no two jobs overlap."""
     future = asyncio.ensure_future(asyncio.to_thread(job))
     try:

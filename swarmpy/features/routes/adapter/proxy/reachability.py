@@ -1,7 +1,5 @@
 """TCP probes from the proxy's namespace, which a peer's kernel answers even if no program runs. Blocking."""
 
-from __future__ import annotations
-
 import errno
 import selectors
 import socket

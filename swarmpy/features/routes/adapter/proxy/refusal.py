@@ -5,8 +5,6 @@ refused ports are a lease that the daemon renews. If the daemon dies, the kernel
 does not stay closed after the partition has ended.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from math import inf

@@ -1,7 +1,5 @@
 """HAProxy's runtime API: sending commands over its Unix sockets, and parsing the replies."""
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import re

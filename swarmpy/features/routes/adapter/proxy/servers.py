@@ -5,8 +5,6 @@ and WebSockets are answered at once. The difference is the requests that ended w
 that still wait for one. Only the list of sessions tells them apart.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 import time

@@ -1,7 +1,5 @@
 """The requests in progress in HAProxy's workers, and the ending of streams that keep a task or a worker."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Mapping, Sequence, Set

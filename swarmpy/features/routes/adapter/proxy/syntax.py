@@ -1,7 +1,5 @@
 """Pieces of HAProxy's configuration. Text is never escaped: `word` refuses whatever could need that."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ The map has an entry only while a route has several versions. It changes at run 
 reload, and at other times a request costs one lookup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from importlib import resources
 

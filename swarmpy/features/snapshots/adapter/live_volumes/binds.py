@@ -3,8 +3,6 @@
 A source's local copy is in an otherwise empty staging volume, where it gives way like that of any volume.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -4,8 +4,6 @@ A volume's copy is in the Engine's directory for that volume, beside `_data`. No
 the Engine deletes it with the volume.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl

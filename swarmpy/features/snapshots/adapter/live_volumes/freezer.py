@@ -11,8 +11,6 @@ it was paused while an exec instance, such as a health check, was starting.
 This is a script that imports only the standard library, so that it starts quickly.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import select
@@ -57,7 +55,7 @@ class Container:
                 connection.sendall(f"{method} {path} HTTP/1.0\r\nContent-Length: 0\r\n\r\n".encode())
                 head, _, body = stream.read().partition(b"\r\n\r\n")
             return int(head.split()[1]), body
-        except (OSError, IndexError, ValueError):
+        except OSError, IndexError, ValueError:
             return 0, b""
 
     def _inspect(self, timeout: float | None = None) -> dict[str, Any] | None:

@@ -11,8 +11,6 @@ Paths are resolved one name at a time and links are never followed, because a co
 This is a script that imports only the standard library, so that it starts quickly.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import hashlib

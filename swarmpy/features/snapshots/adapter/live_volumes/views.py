@@ -4,8 +4,6 @@ A view is a directory whose entry `_data` is the source, or holds it as `file`. 
 so it shows nothing of the mounts below the source. Functions block, and raise OSError.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

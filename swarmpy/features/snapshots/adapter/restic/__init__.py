@@ -1,7 +1,5 @@
 """The `Restic` port, on the restic program. The rest of the package is imported on first use."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

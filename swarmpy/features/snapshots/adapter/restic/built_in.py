@@ -1,7 +1,5 @@
 """Serves the built-in repository over restic's REST protocol on a loopback port, in place of rclone."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import io

@@ -1,7 +1,5 @@
 """`ResticCommands`: restic's command lines and output, as far as all versions from 0.12 share them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
@@ -13,7 +11,7 @@ from contextlib import ExitStack, aclosing, asynccontextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -39,8 +37,6 @@ from swarmpy.model.snapshots import DATA_DIRECTORY, TAG, ResticSnapshot, process
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import Lock
 from swarmpy.ports import MAX_CHUNK_BYTES
-
-T = TypeVar("T")
 
 ANSWER_TIMEOUT = 60.0
 """Seconds for a command that transfers almost nothing. Newer versions retry a dead server for 15 minutes."""
@@ -289,7 +285,7 @@ class ResticCommands:
 
         return await self._when_unlocked(repository, attempt)
 
-    async def dump(self, repository: Repository, snapshot: str, path: str) -> AsyncGenerator[bytes, None]:
+    async def dump(self, repository: Repository, snapshot: str, path: str) -> AsyncGenerator[bytes]:
         """Yield a file of a snapshot."""
         async with self._run(repository, ("dump", "--no-lock", "--quiet", "--", snapshot, path)) as restic:
             while data := await restic.stdout.read(MAX_CHUNK_BYTES):
@@ -492,7 +488,7 @@ class ResticCommands:
     async def _locking(self, repository: Repository, *command: str) -> bytes:
         return await self._when_unlocked(repository, lambda: self._output(repository, *command))
 
-    async def _when_unlocked(self, repository: Repository, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _when_unlocked[T](self, repository: Repository, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat `attempt` while the repository is locked. Under a new host name, `unlock` goes by age."""
         for delay in LOCK_RETRY_DELAYS:
             with suppress(LockedError):

@@ -4,8 +4,6 @@
 fails on any index, snapshot or lock that it cannot read. It ignores half a pack, which no index lists.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import secrets

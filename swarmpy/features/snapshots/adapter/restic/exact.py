@@ -1,7 +1,5 @@
 """The daemon's side of extras.py: running it, and choosing the sparse files that restic must not write."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import stat

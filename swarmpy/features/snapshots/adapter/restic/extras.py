@@ -9,8 +9,6 @@ Paths are resolved one name at a time and links are never followed, because a co
 directory, and a worker the snapshot. This runs as a process of its own, with only the standard library.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os
@@ -220,7 +218,7 @@ def apply(root: int, extras: Extras) -> None:
     for entry in extras.entries:
         try:
             _repair(root, entry, dig=entry.holes > 0)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             if not extras.live:
                 raise
 

@@ -1,7 +1,5 @@
 """`RcloneGateway`: the `Gateway` port. It opens the repositories of grants, and shares rclone among them."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import io

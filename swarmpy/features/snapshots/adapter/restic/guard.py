@@ -9,8 +9,6 @@
 | `locks` | Read and add; remove those that it added | Nothing shows |
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import re

@@ -4,8 +4,6 @@ restic writes the host name into its locks. Without the privilege for a UTS name
 host's. This is a script that imports only the standard library, so that it starts quickly.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import sys

@@ -3,8 +3,6 @@
 Both are specified in restic's design document, and are the same in repository versions 1 and 2.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 rclone is configured through its environment, from the location and the credentials that restic is given.
 """
 
-from __future__ import annotations
-
 import asyncio
 import posixpath
 import re
@@ -280,7 +278,7 @@ class Server:
                 if reply.status != 404 or url.endswith("/") or method == "POST":
                     reply.raise_for_status()
                 yield reply
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             with suppress(TimeoutError):
                 await asyncio.wait_for(explained.wait(), LOG_TIMEOUT)
             raise self.error() from None

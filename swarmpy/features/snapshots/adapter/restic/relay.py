@@ -1,7 +1,5 @@
 """A node's end of the gateway: a loopback server that passes restic's REST requests on to the manager."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import secrets
@@ -44,7 +42,7 @@ class _Relay:
         try:
             await self._send(key, request)
             return await _respond(request, replies)
-        except (TransportError, ConnectionError):
+        except TransportError, ConnectionError:
             return web.Response(status=502)
         finally:
             del self._replies[key]

@@ -1,7 +1,5 @@
 """The manager's end of one `RELAY` stream: receives a node's requests, and sends the guards' replies."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import hashlib

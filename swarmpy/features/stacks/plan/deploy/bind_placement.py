@@ -5,8 +5,6 @@ data, and the deployment is refused if it is unclear which node that is. A sourc
 created or awaited, unless that would take a running service down or part one from its data.
 """
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 from collections.abc import Iterable, Mapping

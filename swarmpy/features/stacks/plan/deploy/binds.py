@@ -4,8 +4,6 @@ A read-only source in the project is sent with the release if nodes lack it (del
 service gets a constraint on `node.id` (bind_placement.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any

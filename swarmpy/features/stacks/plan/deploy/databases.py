@@ -1,7 +1,5 @@
 """Warnings about databases: an open port, restarts, and changes that existing data ignores."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator
 

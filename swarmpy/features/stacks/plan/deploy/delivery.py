@@ -3,8 +3,6 @@
 A small file becomes a config or a secret, and anything else a bundle (model/bundles.py).
 """
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 import re

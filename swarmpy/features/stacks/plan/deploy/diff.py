@@ -1,7 +1,5 @@
 """Field-by-field comparison of specs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The draft of a deployment: the cluster state as it would be after the steps so far."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The steps for a stack's secrets and configs."""
 
-from __future__ import annotations
-
 from swarmpy.features.routes.plan import certificate_admission
 from swarmpy.features.stacks.plan.deploy.diff import differences
 from swarmpy.features.stacks.plan.deploy.draft import Draft

@@ -3,8 +3,6 @@
 The Engine copies an image's files only into an empty volume. The volume is never changed: it may hold data.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Before 0.8.0 that key was ignored, and an unchanged file must still deploy. So a
 such mounts is not refused for them: they are skipped with a warning.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from swarmpy.features.stacks.plan.deploy.model import Remarks, Stack

@@ -1,7 +1,5 @@
 """The input and output of the stack planner."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The steps for a stack's networks. As in Swarm, a network cannot be changed; it can only be recreated."""
 
-from __future__ import annotations
-
 from swarmpy.features.stacks.plan.deploy.diff import differences
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import StackError, Step

@@ -6,8 +6,6 @@ leave it without a node, is skipped with a warning. One that would be the only r
 for the service's next change, unless the file is known to have gained it.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The order of a deployment's steps."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy import binds, files, inherited, networks, recreate, routes, services

@@ -4,8 +4,6 @@ The rest of the plan then creates them as missing objects. Named volumes outlive
 an anonymous volume is refused, so no volume is deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 They are never adopted: the likeness of two names does not prove that the data is the same application's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarmpy.model.objects import Service, User, Volume

@@ -1,7 +1,5 @@
 """What a deployment does to the routes that its file does not have as they are running."""
 
-from __future__ import annotations
-
 import shlex
 from dataclasses import replace
 

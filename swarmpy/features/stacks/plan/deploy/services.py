@@ -1,7 +1,5 @@
 """The steps for a stack's services."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Admission of releases, which are made of other commands, and the record of commands outside a release."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.releases import execution, recording, route_verdict

@@ -4,8 +4,6 @@ Steps are applied in the Raft log entry that records them as done, so a new lead
 last one stopped. Most releases fit in the entry that starts them.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy import StackError

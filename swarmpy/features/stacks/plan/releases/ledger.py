@@ -1,7 +1,5 @@
 """Writing a stack's history: beginning and ending releases, and storing their specs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ They are found by comparing specs with their baseline, the last release that a c
 therefore does not matter which client made one, or ended it. A baseline records the overrides that it kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace

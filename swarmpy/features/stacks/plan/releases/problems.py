@@ -1,7 +1,5 @@
 """Releases that failed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """What a running release waits for, and which tasks have made one fail."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from swarmpy.model.lifecycle import TaskState

@@ -1,7 +1,5 @@
 """Records the changes that ordinary requests make to a stack's services as releases."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.releases.ledger import Ledger

@@ -1,7 +1,5 @@
 """Keeps the restrictions that were set by hand on a stack's routes when it is rolled back."""
 
-from __future__ import annotations
-
 from swarmpy.features.stacks.plan.deploy.routes import declared_route
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.labels import routes

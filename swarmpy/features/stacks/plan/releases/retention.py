@@ -1,7 +1,5 @@
 """Which releases a stack's history keeps."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from swarmpy.features.stacks.plan.releases import overrides, rollback

@@ -1,7 +1,5 @@
 """The steps that return a stack to the specs of an earlier release."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ The routes do not show which service is at fault. So they never start the older 
 damage the data that the newer one has converted.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.releases.ledger import Ledger

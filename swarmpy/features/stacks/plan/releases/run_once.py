@@ -4,8 +4,6 @@ A job says so in its spec. `restart: "no"` does not, because servers have it too
 a service counts if it ran to completion. Releases record that, since they outlast tasks.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import TaskState

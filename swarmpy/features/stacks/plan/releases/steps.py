@@ -1,7 +1,5 @@
 """The steps that a release has yet to apply, as it stores them."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """How a stack's routes did just before a release. What failed then is not held against it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from swarmpy.features.stacks.plan.route_check.sample import (

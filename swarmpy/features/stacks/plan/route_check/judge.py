@@ -3,8 +3,6 @@
 The timers are not stored: a new leader starts them again, so its verdict is late at worst.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """How far a release has been rolled out, and how much time its new tasks get to serve."""
 
-from __future__ import annotations
-
 from swarmpy.features.stacks.plan.route_check.sample import serving_tasks
 from swarmpy.model.objects import Release, Service
 from swarmpy.model.specs import SECOND

@@ -1,7 +1,5 @@
 """What the nodes are asked about a stack's routed services, and what they answer."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
