@@ -1,7 +1,5 @@
 """The daemon's entry point and composition root: wires up the real adapters, signals and logging."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import errno
@@ -606,14 +604,6 @@ def main(argv: list[str] | None = None) -> int:
     logging.getLogger("aiohttp.access").setLevel(logging.WARNING)
     if os.geteuid() != 0:
         logger.error("the daemon must run as root: it manages the Docker Engine and the node's network")
-        return 1
-    if missing := [call for call in ("memfd_create", "pidfd_open") if not hasattr(os, call)]:
-        logger.error(
-            "unsupported Python build, install swarmpy with the distribution's python3 (conda builds "
-            "do not work): python=%s missing=%s",
-            sys.executable,
-            " and ".join(missing),
-        )
         return 1
     try:
         options.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -4,8 +4,6 @@ The private key is never written to disk in cleartext. It is encrypted in one fi
 both change atomically. It is passed to OpenSSL through a memfd, because `load_cert_chain` only reads files.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os
@@ -19,6 +17,7 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from swarmpy import syscalls
 from swarmpy.pki.ca import BACKDATE
 from swarmpy.pki.certs import NodeCertificate, load_der, load_pem, to_instant
 from swarmpy.pki.encryption import Encryptor, KeyStore
@@ -274,7 +273,7 @@ def _load_ca_bundle(context: ssl.SSLContext, bundle_pem: bytes) -> None:
 
 def load_key(context: ssl.SSLContext, cert_pem: bytes, key_pem: bytes) -> None:
     """Give the context its certificate and key, without writing them to a disk."""
-    fd = os.memfd_create("swarmpy-identity", os.MFD_CLOEXEC)
+    fd = syscalls.memfd_create("swarmpy-identity")
     try:
         text = cert_pem + b"\n" + key_pem
         while text:
@@ -297,6 +296,6 @@ def is_issued_by(leaf: x509.Certificate, issuer: x509.Certificate) -> bool:
     """Return whether `issuer` signed `leaf`."""
     try:
         leaf.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return True

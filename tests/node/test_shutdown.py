@@ -1,14 +1,12 @@
 """Daemon shutdown and startup: host shutdown detection, the standby DNS server, and the Python check."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path
 
 import pytest
 
-from swarmpy import daemon, dns_standby
+from swarmpy import dns_standby
 from swarmpy.daemon import is_host_shutting_down
 
 
@@ -46,13 +44,3 @@ def test_standby_dns_does_not_import_from_daemon_cwd(tmp_path: Path, monkeypatch
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with ours, theirs:
         dns_standby.make_spawner(Path("state"))(theirs)  # it exits when this connection closes
-
-
-def test_unsupported_python_build_is_reported(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.delattr(os, "memfd_create")
-    assert daemon.main(["--state-dir", str(tmp_path / "state")]) == 1
-    assert "missing=memfd_create" in caplog.text
-    assert not (tmp_path / "state").exists()

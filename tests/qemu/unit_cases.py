@@ -1,14 +1,12 @@
 """What test_unit.py runs inside its VM, where it calls the OOM killer. pytest would take a minute to start there."""
 
-from __future__ import annotations
-
 import asyncio
-import os
 import subprocess
 import sys
 import time
 from pathlib import Path
 
+from swarmpy import syscalls
 from swarmpy.adapters.linux import children, priority
 
 SHOW = 'cat /proc/self/oom_score_adj "/sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)/cpu.weight" "$1"; nice; echo "$2"'
@@ -24,7 +22,7 @@ EXPECTED = {
 async def check_children() -> None:
     """Start a child of each kind from within the unit. buildx needs its descriptors and arguments unchanged."""
     priority.set_niceness(-10)
-    secret = os.memfd_create("secret")
+    secret = syscalls.memfd_create("secret")
     for kind, expected in EXPECTED.items():
         command = ("/bin/sh", "-c", SHOW, "sh", f"/proc/self/fd/{secret}", "${X}$$")
         child = await children.start(

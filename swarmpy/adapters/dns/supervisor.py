@@ -4,8 +4,6 @@ The daemon can serve DNS without a standby server. Failures are therefore logged
 raised, and a missing server is started in the background.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -14,8 +12,8 @@ import socket
 import subprocess
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
+from swarmpy import syscalls
 from swarmpy.adapters.dns import handover
 from swarmpy.adapters.dns.handover import Binding, Reply, Request
 from swarmpy.adapters.dns.sockets import ListenSockets
@@ -23,7 +21,6 @@ from swarmpy.adapters.linux.descriptors import wait_readable
 from swarmpy.host.processes import peer_pid, replaced_files
 from swarmpy.model import codec
 
-T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 RESTART_DELAY = 10.0
@@ -115,7 +112,7 @@ class StandbySupervisor:
                 self._disconnect()
             return answer
 
-    async def _run_in_thread(self, job: Callable[[], T]) -> T | None:
+    async def _run_in_thread[T](self, job: Callable[[], T]) -> T | None:
         """Run blocking I/O on the connection in a thread. On failure, disconnect and return None."""
         self._unwatch()
         task = asyncio.ensure_future(asyncio.to_thread(job))
@@ -266,9 +263,9 @@ def _shut_down(connection: socket.socket) -> None:
     if pid <= 1:
         return  # not a standby server
     with suppress(OSError):
-        process = os.pidfd_open(pid)
+        process = syscalls.pidfd_open(pid)
         try:
-            signal.pidfd_send_signal(process, signal.SIGKILL)
+            syscalls.pidfd_send_signal(process, signal.SIGKILL)
             wait_readable(process, handover.REPLY_TIMEOUT)
         finally:
             os.close(process)

@@ -1,15 +1,13 @@
 """Resets other processes' TCP sockets through a copy of their descriptors, with pidfd_getfd(2). Blocking."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 from collections.abc import Iterator, Set
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-_PIDFD_GETFD = 438
-"""The same on all architectures. The C library has a wrapper only from 2.36."""
+from swarmpy import syscalls
+
 _UNSPECIFIED = bytes(16)
 """A struct sockaddr of the family AF_UNSPEC. Connecting to it resets a TCP connection."""
 
@@ -37,10 +35,11 @@ def _descriptors(process: Path) -> Iterator[tuple[int, str]]:
 
 def _reset(pid: int, number: int, inodes: Set[int]) -> None:
     with ExitStack() as stack:
-        process = os.pidfd_open(pid)
+        process = syscalls.pidfd_open(pid)
         stack.callback(os.close, process)
-        copy = _libc.syscall(_PIDFD_GETFD, process, number, 0)
-        if copy < 0:
+        try:
+            copy = syscalls.pidfd_getfd(process, number)
+        except OSError:
             return  # it was closed meanwhile
         stack.callback(os.close, copy)
         if os.fstat(copy).st_ino in inodes and _libc.connect(copy, _UNSPECIFIED, len(_UNSPECIFIED)):

@@ -1,7 +1,5 @@
 """Runs buildx for one build, with no configuration, credentials or environment of the host."""
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import json
@@ -12,6 +10,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarmpy import syscalls
 from swarmpy.adapters.linux import children
 from swarmpy.features.git.port import Output
 from swarmpy.model.streams.builds import RESERVED_ARGUMENTS, Recipe
@@ -83,7 +82,7 @@ class Buildx:
         with ExitStack() as files:
             descriptors = []
             for name, value in recipe.secrets.items():
-                file = files.enter_context(os.fdopen(os.memfd_create("secret"), "wb", buffering=0))
+                file = files.enter_context(os.fdopen(syscalls.memfd_create("secret"), "wb", buffering=0))
                 file.write(value)
                 descriptors.append(file.fileno())
                 command.append(f"--secret=id={name},src=/proc/self/fd/{file.fileno()}")

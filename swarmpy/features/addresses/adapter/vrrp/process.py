@@ -3,8 +3,6 @@
 It shares no file with an operator's own keepalived, and is recognized by the path of its configuration.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal
@@ -13,6 +11,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from swarmpy import syscalls
 from swarmpy.adapters.linux import priority
 from swarmpy.adapters.linux.descriptors import wait_readable
 from swarmpy.features.addresses.adapter.vrrp.config import MAIN_FILE
@@ -105,9 +104,9 @@ class Process:
         if not pid:
             return
         with suppress(ProcessLookupError):
-            process = os.pidfd_open(pid)
+            process = syscalls.pidfd_open(pid)
             try:
-                signal.pidfd_send_signal(process, number)
+                syscalls.pidfd_send_signal(process, number)
                 wait_readable(process, wait)
             finally:
                 os.close(process)

@@ -5,8 +5,6 @@ this module sends the library's messages one at a time. It adds `replaces` and `
 library lacks.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import ssl
@@ -25,7 +23,7 @@ from josepy.json_util import field
 from josepy.jwa import ES256
 from josepy.jwk import JWKEC
 
-from swarmpy import __version__
+from swarmpy import __version__, syscalls
 from swarmpy.features.routes.port.acme import AcmeError, ChallengeType, OrderStatus
 from swarmpy.model.objects import AcmeAccount
 from swarmpy.model.specs import SECOND
@@ -83,7 +81,7 @@ def open_session(account: AcmeAccount, urls: dict[AcmeAccount, str]) -> Iterator
         stack.callback(network.close)
         roots: Any = ssl.get_default_verify_paths().cafile or True  # the host's, rather than certifi's
         if account.ca_bundle:  # requests takes only a path
-            file = stack.enter_context(os.fdopen(os.memfd_create("acme-roots"), "wb", buffering=0))
+            file = stack.enter_context(os.fdopen(syscalls.memfd_create("acme-roots"), "wb", buffering=0))
             file.write(account.ca_bundle.encode())
             roots = f"/proc/self/fd/{file.fileno()}"
         network.verify_ssl = roots
@@ -99,7 +97,7 @@ def open_session(account: AcmeAccount, urls: dict[AcmeAccount, str]) -> Iterator
             ) from None
         except requests.RequestException as error:
             raise AcmeError(f"cannot reach {account.directory}: {_cause(error)}") from None
-        except (errors.Error, JoseError, ValueError, LookupError, TypeError, AttributeError):
+        except errors.Error, JoseError, ValueError, LookupError, TypeError, AttributeError:
             status = "" if network.last is None else f" (HTTP {network.last.status_code})"
             message = f"{account.directory} sent a reply that is not valid ACME{status}"
             raise _refusal(message, network.last) from None
@@ -121,7 +119,7 @@ class Session:
             try:
                 renewal = order.update(replaces=renewal_id(replaces) or None)
                 return self._post(self._directory["newOrder"], renewal).headers["Location"]
-            except (messages.Error, errors.ConflictError):  # an earlier order may have replaced it
+            except messages.Error, errors.ConflictError:  # an earlier order may have replaced it
                 if self._network.last is None or self._network.last.status_code >= 429:
                     raise
         return self._post(self._directory["newOrder"], order).headers["Location"]

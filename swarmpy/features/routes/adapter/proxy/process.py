@@ -4,8 +4,6 @@ The process runs as the distribution's `haproxy` user from the start. It can rea
 only to `run/`, which holds its sockets and its PID file.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import shutil
@@ -15,6 +13,7 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from swarmpy import syscalls
 from swarmpy.adapters.linux import priority
 from swarmpy.adapters.linux.descriptors import wait_readable
 from swarmpy.adapters.linux.netns import run_in_netns
@@ -125,19 +124,19 @@ class MasterProcess:
     def reload(self) -> None:
         """Ask the master to start a new worker. The old one finishes its requests."""
         with self._opened(self.pid()) as process:
-            signal.pidfd_send_signal(process, signal.SIGUSR2)
+            syscalls.pidfd_send_signal(process, signal.SIGUSR2)
 
     def end_worker(self, pid: int) -> None:
         """End an old worker at once. With any other signal, the master would end all workers."""
         with suppress(ProcessLookupError), self._opened(pid) as process:
             if self._is_ours(pid):
-                signal.pidfd_send_signal(process, signal.SIGTERM)
+                syscalls.pidfd_send_signal(process, signal.SIGTERM)
 
     def kill(self) -> None:
         """End the master and all workers, including those that have lost their master."""
         for pid in [int(name) for name in os.listdir("/proc") if name.isdigit() and self._is_ours(int(name))]:
             with suppress(ProcessLookupError), self._opened(pid) as process:
-                signal.pidfd_send_signal(process, signal.SIGKILL)
+                syscalls.pidfd_send_signal(process, signal.SIGKILL)
                 wait_readable(process, STOP_TIMEOUT)
 
     def remove(self) -> None:
@@ -150,7 +149,7 @@ class MasterProcess:
     def _opened(self, pid: int) -> Generator[int]:
         if not pid:
             raise ProcessLookupError("HAProxy is not running")
-        process = os.pidfd_open(pid)
+        process = syscalls.pidfd_open(pid)
         try:
             yield process
         finally:

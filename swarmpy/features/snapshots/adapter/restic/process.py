@@ -4,8 +4,6 @@ Credentials are files in the daemon's memory, which restic and ssh open through 
 environment, because restic reads them nowhere else.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -17,6 +15,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
+from swarmpy import syscalls
 from swarmpy.adapters.linux import children
 from swarmpy.adapters.volumes import confine
 from swarmpy.features.snapshots.adapter.restic import hostname
@@ -245,7 +244,7 @@ def _parse_error(line: str) -> tuple[str, str]:
         reason = (
             os.strerror(error["Err"]).lower() if isinstance(error.get("Err"), int) else error.get("message")
         )
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         return line, ""
     text = ": ".join(filter(None, (item, str(reason or "cannot be read"))))
     return text, item if report.get("during") != "scan" else ""
@@ -253,7 +252,7 @@ def _parse_error(line: str) -> tuple[str, str]:
 
 def memory_file(files: ExitStack, content: str) -> str:
     """Return the path of a file in this process's memory, which lasts as long as `files`."""
-    descriptor = os.memfd_create("restic")
+    descriptor = syscalls.memfd_create("restic")
     files.callback(os.close, descriptor)
     os.fchmod(descriptor, 0o600)  # ssh refuses a key that others can read
     os.write(descriptor, content.encode())
