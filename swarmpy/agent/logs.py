@@ -79,7 +79,7 @@ class LogSender:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _serve(self, request: LogsSubscribe) -> None:
-        hello = {"subscription": request.subscription, "merged": True}  # a 0.7.0 manager reads "merged"
+        hello = {"subscription": request.subscription}
         try:
             channel = await self._transport.open(request.address, "logs.publish", hello)
         except (TransportError, RemoteError) as error:

@@ -26,7 +26,7 @@ from swarmpy.plan.cluster.ca_rotation import has_completed
 from swarmpy.plan.cron import runs
 from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.devices import usable_devices
-from swarmpy.plan.levels import node_version, too_old_fix, too_old_reason
+from swarmpy.plan.levels import too_old_fix, too_old_reason
 from swarmpy.plan.nodes.status import was_refused
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.volumes.waits import is_blocked
@@ -251,7 +251,7 @@ def _parsed(spec: str) -> Mapping[str, Any]:
 
 def node(item: Node, cluster: Cluster | None, managers: ManagersView) -> Json:
     """Render a node. ManagerStatus is present only while the node is a Raft member."""
-    result = object_meta(item) | {"Version": {"Index": node_version(cluster, item)}}
+    result = object_meta(item) | {"Version": {"Index": item.spec_version}}
     view = item.view
     result["Spec"] = {
         "Labels": {},

@@ -4,17 +4,13 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from swarmpy import __version__
-from swarmpy.cli.format.human import format_bytes
 from swarmpy.client.api import ApiError
 from swarmpy.host.versions import PREVIOUS_RELEASE, is_before_previous
 from swarmpy.model import new_defaults
 from swarmpy.model.labels.settings import AFFINITY, ROTATION, SETTINGS, THRESHOLD
-from swarmpy.model.storage import MAX_BIND_BYTES
 
 Get = Callable[[str], Any]
 """Reads a path of a manager's API. Raises CommandError."""
-Measure = Callable[[str, str], int | None]
-"""Returns the bytes at a path of the node with an ID, or None if they are unknown."""
 TIMEOUT = 600.0
 """Seconds for a request, as nodes may have to measure their disks."""
 MAX_NAMES = 10
@@ -50,7 +46,7 @@ def describe_older(versions: dict[str, str], notice: Sequence[str] = ()) -> str:
 
 
 def upgrade_notice(get: Get) -> list[str]:
-    """Return the lines about the settings and the services that the upgrade will change, if there are any."""
+    """Return the lines about the settings that change when a cluster skips releases, if there are any."""
     labels = get("/swarm")["Spec"].get("Labels") or {}
     reported = get("/swarmpy/v1/status")["cluster"]
     stored = {setting.field: reported.get(setting.field, 0) for setting in SETTINGS}
@@ -58,61 +54,9 @@ def upgrade_notice(get: Get) -> list[str]:
         stored[AFFINITY.field] = ""  # what the API reports is not the stored value
         if THRESHOLD.chosen(labels) is None or ROTATION.chosen(labels) is None:
             stored |= _disk_settings(get)
-    specs = {service["ID"]: service["Spec"] for service in get("/services")}
-    changes = new_defaults.find(labels, stored, list(specs.values()))
-    heading = "When the last node is upgraded, these settings get their defaults, as nobody chose them."
-    before = reported.get(AFFINITY.field) or AFFINITY.old
-    after = str(AFFINITY.chosen(labels) or AFFINITY.default)
-    return [*describe_defaults(heading, changes), *_describe_waits(get, specs, before, after)]
-
-
-def _describe_waits(get: Get, specs: dict[str, Any], before: str, after: str) -> Iterator[str]:
-    """List the services that fail over until the managers have this version, and then wait."""
-    managers = (node for node in get("/nodes") if node["Spec"].get("Role") == "manager")
-    if all(node.get("Description", {}).get("SwarmpyVersion") == __version__ for node in managers):
-        return
-    names = set()
-    for task in get("/tasks"):
-        spec = specs.get(task.get("ServiceID", ""))
-        is_live = task["DesiredState"] == "running"
-        if spec and is_live and new_defaults.waits_from_now(spec, task["Spec"], before, after):
-            names.add(spec["Name"])
-    if names:
-        yield from (
-            "",
-            "These services will wait for their node, and not start elsewhere without their data:",
-        )
-        yield from (f"  {name}" for name in sorted(names))
-        yield "So will any other single replica that has written to a VOLUME of its image."
-        yield "To let one fail over: swarmpy service update --volume-affinity none SERVICE"
-
-
-def snapshot_notice(get: Get, measure: Measure = lambda _node_id, _path: None) -> list[str]:
-    """Return the lines about the data that snapshots will store once no node has the previous release."""
-    nodes = {node["ID"]: node.get("Description") or {} for node in get("/nodes")}
-    if not any(about.get("SwarmpyVersion") == PREVIOUS_RELEASE for about in nodes.values()):
-        return []
-    configured = get("/swarmpy/v1/snapshot-settings")["settings"]
-    volumes = get("/swarmpy/v1/volumes?size=1")["volumes"]
-    found = [
-        (one["name"], one["node"]["id"], one["size"]) for one in new_defaults.new_volumes(volumes, configured)
-    ]
-    found += [
-        (path, key, measure(key, path)) for path, key in new_defaults.new_binds(get("/tasks"), configured)
-    ]
-    if not found:
-        return []
-    lines = [
-        "",
-        f"Snapshots will {'also store these' if configured else 'store these hourly, on the nodes'}:",
-        "",
-    ]
-    for name, node_id, size in found:
-        amount = "size unknown" if size is None else format_bytes(size)
-        is_large = name.startswith("/") and (size or 0) > MAX_BIND_BYTES
-        note = ", so it is left out until you include it" if is_large else ""
-        lines.append(f"  {name} on {nodes.get(node_id, {}).get('Hostname', node_id)}: {amount}{note}")
-    return [*lines, "", "To leave some out afterwards: swarmpy snapshot configure --exclude NAME"]
+    changes = new_defaults.find(labels, stored, [service["Spec"] for service in get("/services")])
+    heading = "The upgrade gives these settings their defaults, as nobody chose them."
+    return list(describe_defaults(heading, changes))
 
 
 def _disk_settings(get: Get) -> dict[str, Any]:

@@ -250,7 +250,8 @@ def _resources(service: Section, resources: Json) -> Json:
     """Return `deploy.resources`, completed by the service-level keys that mean the same."""
 
     def amount(section: str, key: str, shortcut: str = "") -> int:
-        values = {resources.get(section, {}).get(key), service.get(shortcut)} - {None, ""}
+        given = (resources.get(section, {}).get(key), service.get(shortcut))
+        values: list[Any] = [value for value in given if value not in (None, "")]
         amounts = {grammar.parse_nano_cpus(value) if key == "cpus" else max(value, 0) for value in values}
         if len(amounts) > 1:
             raise ComposeError(

@@ -103,8 +103,6 @@ class ProxyConfig:
     """Whether it does the same as while `draining`, because it is cut off from something that tasks need."""
     refusing: bool = False
     """Whether it refuses connections, so that clients try another node."""
-    logs_senders: bool = True
-    """Whether every request gets an ID, which is logged with the referrer and the user agent."""
 
     @property
     def refused_ports(self) -> frozenset[int]:

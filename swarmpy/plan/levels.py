@@ -6,10 +6,10 @@ waits for that. Each release deletes the checks of the gate before it; see docs/
 """
 
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.objects import Cluster, Node, NodeDescription
+from swarmpy.model.objects import Node, NodeDescription
 from swarmpy.state.cluster_state import ClusterState
 
-VERSIONS = ("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
+VERSIONS = ("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0")
 """The first version of swarmpy with each level."""
 FEATURE_LEVEL = len(VERSIONS) - 1
 """The level of this version."""
@@ -30,11 +30,6 @@ def require_gate(state: ClusterState, feature: str) -> None:
     older = sorted(node.hostname for node in older_nodes(state))
     advice = f"upgrade {', '.join(older)}" if older else "try again in a moment"
     raise FailedPrecondition(f"{feature} need swarmpy {VERSION} on every node: {advice}")
-
-
-def node_version(cluster: Cluster | None, node: Node) -> int:
-    """Return the version of a node that clients see. `spec_version` is kept only once the gate is open."""
-    return node.spec_version if cluster and cluster.feature_level >= FEATURE_LEVEL else node.version
 
 
 def older_nodes(state: ClusterState) -> list[Node]:

@@ -12,7 +12,6 @@ from swarmpy.model.network.floating import STOPPED, FloatingMember
 from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.objects import Address, Checkpoint, CheckpointPhase, Node, NodeStatus, Release
 from swarmpy.model.specs import SECOND, compact_json
-from swarmpy.plan import levels
 from swarmpy.plan.admission import node as nodes
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.allocator.pools import skip_ahead
@@ -49,7 +48,6 @@ def restore(
     now = max(now, state.at)
     index = state.version + INDEX_GAP + (now - state.at) // (SECOND // 1000)
     cluster = defaults.adopt(require_cluster(state))
-    cluster = replace(cluster, feature_level=max(cluster.feature_level, levels.PREVIOUS_LEVEL))
     if cluster.root_rotation is not None:  # what a node confirmed before the backup may no longer hold
         cluster = replace(cluster, root_rotation=replace(cluster.root_rotation, confirmed=()))
     if cluster.snapshots is not None:  # the original may still be using the repository

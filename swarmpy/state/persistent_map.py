@@ -22,13 +22,13 @@ class PersistentMap[V](Mapping[str, V]):
 
     __slots__ = ("_base", "_delta", "_merged", "_size")
 
-    def __init__[V](self, base: dict[str, V], delta: dict[str, V], size: int) -> None:
+    def __init__(self, base: dict[str, V], delta: dict[str, V], size: int) -> None:
         self._base = base
         self._delta = delta
         self._size = size
         self._merged: dict[str, V] | None = None
 
-    def merged[V](self) -> dict[str, V]:
+    def merged(self) -> dict[str, V]:
         """Return all entries as one dict, which the caller must not modify."""
         merged = self._merged
         if merged is None:
@@ -41,11 +41,11 @@ class PersistentMap[V](Mapping[str, V]):
             self._merged = merged
         return merged
 
-    def layers[V](self) -> tuple[dict[str, V], dict[str, V]]:
+    def layers(self) -> tuple[dict[str, V], dict[str, V]]:
         """Return the (base, delta) from which a `MapEditor` starts."""
         return (self._base, self._delta) if self._merged is None else (self._merged, {})
 
-    def __getitem__[V](self, key: str) -> V:
+    def __getitem__(self, key: str) -> V:
         value: V = self._delta.get(key, _ABSENT)
         if value is _ABSENT:
             return self._base[key]
@@ -54,9 +54,9 @@ class PersistentMap[V](Mapping[str, V]):
         return value
 
     @overload
-    def get[V](self, key: str, /) -> V | None: ...
+    def get(self, key: str, /) -> V | None: ...
     @overload
-    def get[V, D](self, key: str, /, default: V | D) -> V | D: ...
+    def get[D](self, key: str, /, default: V | D) -> V | D: ...
     def get(self, key: str, /, default: Any = None) -> Any:
         """Return the value for `key`, or `default`."""
         value = self._delta.get(key, _ABSENT)
@@ -78,11 +78,11 @@ class PersistentMap[V](Mapping[str, V]):
         """Return a view of the keys."""
         return self.merged().keys()
 
-    def values[V](self) -> ValuesView[V]:
+    def values(self) -> ValuesView[V]:
         """Return a view of the values."""
         return self.merged().values()
 
-    def items[V](self) -> ItemsView[str, V]:
+    def items(self) -> ItemsView[str, V]:
         """Return a view of the (key, value) pairs."""
         return self.merged().items()
 

@@ -16,7 +16,6 @@ from swarmpy.model.labels.snapshots import RELEASE_LABEL
 from swarmpy.model.objects import Node, Snapshot, SnapshotScope, VolumeSnapshot
 from swarmpy.model.snapshots import is_path
 from swarmpy.model.streams import snapshots as ss
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import saved
@@ -62,7 +61,7 @@ class Kept:
 
 
 def _takes_snapshots(state: ClusterState) -> bool:
-    return gate_is_open(state) and state.cluster is not None and state.cluster.snapshots is not None
+    return state.cluster is not None and state.cluster.snapshots is not None
 
 
 async def keep(control: Control, scope: SnapshotScope, timeout: float | None = None) -> Kept:

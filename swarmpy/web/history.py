@@ -29,7 +29,7 @@ async def charts(upstream: Upstream, reference: str, span: str) -> Json:
         upstream.get("/swarmpy/v1/history/figures", since=f"-{length}", step=str(step), ref=reference),
         timeline(upstream, span, reference),
     )
-    return events | {"step": step, "series": next(iter(figures["series"]), None)}
+    return {**events, "step": step, "series": next(iter(figures["series"]), None)}
 
 
 async def past_logs(upstream: Upstream, scope: str, name: str, since: str, until: str) -> Json:

@@ -48,7 +48,7 @@ def test_the_gate_opens_with_the_last_node_and_changes_no_task(last):
     stage.create(spec("web", 3))
     stage.advance(3600)
     cluster, tasks = stage.state.cluster, stage.tasks()
-    assert (cluster.feature_level, cluster.volume_affinity) == (levels.PREVIOUS_LEVEL, "")
+    assert (cluster.feature_level, cluster.volume_affinity) == (levels.PREVIOUS_LEVEL, "auto")
     with pytest.raises(FailedPrecondition, match=f"^gadgets need swarmpy .* on every node: upgrade {last}$"):
         levels.require_gate(stage.state, "gadgets")
 
@@ -60,11 +60,21 @@ def test_the_gate_opens_with_the_last_node_and_changes_no_task(last):
 
 
 def test_a_chosen_setting_is_kept():
-    stage = upgrading("w1")
+    stage = upgrading("m1", "m2", "w1")
     chosen = json.dumps({"Labels": {"io.swarmpy.health-grace": "off"}})
     stage.put(Put(replace(stage.state.cluster, spec=chosen)))
-    stage.set_node("w1", about=NEW)
+    stage.set_node("m1", about=NEW)
     assert (stage.state.cluster.health_grace, stage.state.cluster.memory_guard) == (False, True)
+
+
+def test_an_upgrade_from_the_previous_release_changes_only_the_level():
+    stage = upgrading("w1")
+    before = replace(stage.state.cluster, snapshots=None)
+    stage.put(Put(before))
+    stage.advance(60)
+    stage.set_node("w1", about=NEW)
+    stamps = {"version": before.version, "updated_at": before.updated_at}
+    assert replace(stage.state.cluster, **stamps) == replace(before, feature_level=levels.FEATURE_LEVEL)
 
 
 def test_a_worker_that_is_down_holds_the_gate_for_five_minutes_and_is_then_too_old():

@@ -6,6 +6,7 @@ newer one writes, unless a new feature is used.
 `kept.txt` has a section per version. Add a line for each new field to the last section.
 """
 
+import annotationlib
 import enum
 import re
 from collections.abc import Iterator
@@ -97,7 +98,7 @@ def lines(kind: type) -> Iterator[str]:
     words = {
         name: word
         for base in reversed(kind.__mro__)
-        for name, word in vars(base).get("__annotations__", {}).items()
+        for name, word in annotationlib.get_annotations(base, format=annotationlib.Format.STRING).items()
     }
     for field in msgspec.structs.fields(kind):
         line = f"{kind.__name__}.{field.encode_name}: {format_annotation(words[field.name])}"

@@ -7,7 +7,6 @@ from swarmpy.model.commands import MoveVolume
 from swarmpy.model.errors import FailedPrecondition, error_from_name
 from swarmpy.model.objects import Node, VolumeMove
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.volume_lifecycle.moves import drain_moves, volumes_moving_with
 from swarmpy.ports import ControlPlane
 from swarmpy.streams.kept_data import ways_back_since
@@ -43,7 +42,7 @@ class VolumeMoves:
             node_id=source.id,
             target=target.id,
             overwrite=overwrite,
-            skips_snapshot=not snapshot and gate_is_open(state),
+            skips_snapshot=not snapshot,
         )
         await self._follow((await self._control.submit(request)).id, name, source, display)
         if overwrite:

@@ -28,7 +28,6 @@ from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.commands import check_data
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.levels import require_gate
 from swarmpy.plan.releases import data, history
 from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import repositories
@@ -82,7 +81,6 @@ class DataRollbackApi:
         from swarmpy.features.data_rollback.plan import choice
 
         state = await self._after_uploads(stack)
-        require_gate(state, "rollbacks with data")
         if require_cluster(state).snapshots is None and not params.no_snapshot:
             raise FailedPrecondition(f"the present data cannot be kept, because {NOT_CONFIGURED}")
         current = releases.latest(state, stack)

@@ -75,19 +75,16 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     vips: tuple[str, ...] = ()
     """Virtual IPs; empty in dnsrr mode."""
     routes: str = ""
-    """The service's routes that are in effect, in the syntax of their label, with only the basic options.
-
-    Ingress network only.
-    """
+    """The service's routes that are in effect, in the syntax of their label. Ingress network only."""
     canary: CanaryShare | None = None
     full_routes: str = ""
-    """The routes with all options but `eject`, `after`, `max-requests` and `deny`, if `routes` lacks any."""
+    """In tables of 0.8.0 and earlier, replaces `routes`, which then has only the basic options."""
     no_ejection: tuple[str, ...] = ()
-    """The addresses of the routes with `eject=false`."""
+    """In those tables, the addresses of the routes with `eject=false`."""
     stack: str = ""
     """The name of its stack, if it has one."""
     limited_routes: str = ""
-    """The routes with all their options, if any has `max-requests` or `deny`."""
+    """In those tables, replaces `full_routes` if a route has `max-requests` or `deny`."""
     pages: tuple[tuple[str, bytes], ...] = ()
     """The path and content of each page that the routes name."""
 
@@ -105,7 +102,7 @@ class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     draining: tuple[str, ...] = ()
     """The IDs of the nodes that are drained or shutting down."""
     logs_senders: bool = False
-    """See `ProxyConfig`. It follows the feature gate, because the previous release cannot read such lines."""
+    """Set until the gate opens, because a 0.8.0 node logs no referrers and user agents without it."""
 
 
 class PublishedPort(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):

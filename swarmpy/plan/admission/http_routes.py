@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Iterator
 
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument
-from swarmpy.model.labels.routes import LABEL, Settings, lifted, parse_settings, split_routes
+from swarmpy.model.labels.routes import Settings, parse_settings
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network import addressing
 from swarmpy.model.objects import Service
@@ -13,7 +13,6 @@ from swarmpy.plan.allocator.attachments import PREDEFINED, uses_ingress
 from swarmpy.plan.canary.staging import runs_other_program
 from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.http_routes import pages
-from swarmpy.plan.levels import require_gate
 from swarmpy.plan.lookup.routes import cluster_settings, is_waiting, taken
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.slots import new_task
@@ -37,8 +36,6 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         raise InvalidArgument(
             "a service on the network host, bridge or none cannot have routes: use an overlay network"
         )
-    if any(key != "deny" for text in split_routes(spec.labels[LABEL]) for key in lifted(text)):
-        require_gate(state, "route labels that lift a restriction")
     if state.ingress_network() is None:
         raise FailedPrecondition(
             "routes need the ingress network: create one with 'swarmpy network create --ingress NAME'"

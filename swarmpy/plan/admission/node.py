@@ -117,7 +117,7 @@ def update(now: int, state: ClusterState, command: UpdateNode, voters: Mapping[s
     manager, such as any other manager after --force-new-cluster, does not affect quorum.
     """
     node = require_node(state, command.node)
-    if command.version not in (node.version, levels.node_version(state.cluster, node)):
+    if command.version not in (node.version, node.spec_version):
         raise OutOfSequence
     spec = node_view(command.spec)
     _validate(spec)
@@ -129,9 +129,7 @@ def update(now: int, state: ClusterState, command: UpdateNode, voters: Mapping[s
             raise FailedPrecondition(f"node {node.hostname} cannot be a manager: {reason}; {fix}")
         _check_listen_port(state, node, "rejoin the node with a different --listen-addr")
     requested_at = node.role_requested_at if spec.role == node.view.role else now
-    updated = replace(node, spec=command.spec, role_requested_at=requested_at)
-    if levels.gate_is_open(state):
-        updated = replace(updated, spec_version=state.version + 1)
+    updated = replace(node, spec=command.spec, role_requested_at=requested_at, spec_version=state.version + 1)
     return [Put(updated, "node update")], Result(id=node.id, warnings=node_warnings(state, node, updated))
 
 

@@ -40,7 +40,6 @@ from swarmpy.plan.canary import obstacles, staging
 from swarmpy.plan.canary.status import ROLLED_BACK
 from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.dependencies import holds
-from swarmpy.plan.levels import require_gate
 from swarmpy.plan.lookup import references
 from swarmpy.plan.lookup.needs import affects_routes
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
@@ -414,10 +413,8 @@ def resolve_networks(state: ClusterState, raw: dict[str, Any]) -> None:
             f"the {predefined[0]} network cannot be combined with other networks: remove the other "
             "networks from the service"
         )
-    if predefined == ["none"]:
-        require_gate(state, "services on the network none")
-        if (raw.get("EndpointSpec") or {}).get("Ports"):
-            raise InvalidArgument("a service on the network none cannot publish ports: remove them")
+    if predefined == ["none"] and (raw.get("EndpointSpec") or {}).get("Ports"):
+        raise InvalidArgument("a service on the network none cannot publish ports: remove them")
     task["Networks"] = resolved
 
 

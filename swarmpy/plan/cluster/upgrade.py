@@ -16,26 +16,26 @@ DOWN_WORKER_WAIT = 300 * SECOND
 
 
 def plan(now: int, state: ClusterState) -> Plan:
-    """Open the gate, and give the settings that nobody chose their defaults."""
+    """Migrate a cluster from before the previous release, and then open the gate."""
     cluster = state.cluster
     if cluster is None or levels.gate_is_open(state):
         return EMPTY_PLAN
     upgraded = (node for node in state.nodes if node.description.feature_level >= levels.FEATURE_LEVEL)
     if not any(map(_is_manager, upgraded)):
         return EMPTY_PLAN  # the leader's own node has yet to report its version
+    if cluster.feature_level < levels.PREVIOUS_LEVEL:
+        adopted = defaults.with_built_in_repository(now, defaults.adopt(cluster))
+        cluster = replace(adopted, feature_level=levels.PREVIOUS_LEVEL, upgraded_at=now)
     older = levels.older_nodes(state)
     wake_at = None
     if all(node.status.state is NodeState.DOWN and not _is_manager(node) for node in older):
         wake_at = max((node.status.since + DOWN_WORKER_WAIT for node in older), default=now)
         if now >= wake_at:
-            adopted = defaults.with_built_in_repository(now, defaults.adopt(cluster))
-            opened = replace(adopted, feature_level=levels.FEATURE_LEVEL, upgraded_at=now)
+            opened = replace(cluster, feature_level=levels.FEATURE_LEVEL)
             return Plan((Put(opened, f"the upgrade to {levels.VERSION} is complete"),))
-    if cluster.feature_level >= levels.PREVIOUS_LEVEL:
+    if cluster is state.cluster:
         return Plan(wake_at=wake_at)
-    # Releases up to 0.7.0 raised the level only on the first use of a feature. This leader uses them all.
-    raised = replace(cluster, feature_level=levels.PREVIOUS_LEVEL)
-    return Plan((Put(raised, f"the upgrade to {levels.VERSION} has begun"),), wake_at)
+    return Plan((Put(cluster, f"the upgrade to {levels.VERSION} has begun"),), wake_at)
 
 
 def waiting_for(now: int, state: ClusterState) -> list[Node]:

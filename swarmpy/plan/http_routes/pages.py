@@ -7,7 +7,6 @@ release, returns with a rollback, and needs no permission of its own.
 from swarmpy.model import bundles, project_mounts
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.specs import ContainerSpec, ServiceSpec
-from swarmpy.plan.levels import require_gate
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_PAGE_BYTES = 64 << 10
@@ -28,7 +27,6 @@ def check(state: ClusterState, spec: ServiceSpec) -> None:
     named = {path: route.address for route in spec.routes for path in route.pages}
     if not named:
         return
-    require_gate(state, "error and maintenance pages")
     total = 0
     for path, address in named.items():
         size = len(_read(state, spec.task_template.container, path))

@@ -20,7 +20,7 @@ from swarmpy.state.cluster_state import ClusterState
 _BASIC = {
     name: Route._field_defaults[name] for name in ("health", "hold_timeout", "compress", "hsts", "rate_limit")
 }
-"""The options that `ServiceEntry.routes` leaves at their defaults."""
+"""The options that 0.8.0 leaves at their defaults in `ServiceEntry.routes`."""
 
 
 def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
@@ -30,11 +30,13 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
         routes.setdefault(service.id, []).append(
             route._replace(hold_timeout=0) if service.view.is_scaled_to_zero else route
         )
+    is_upgraded = gate_is_open(state)
+    with_labels = _with_label if is_upgraded else _for_previous_release
     entries = {entry.id: entry for entry in table.services}
     for key, own in routes.items():
         entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
         pages = tuple(pages_of(state, state.services[key].view).items())
-        entries[key] = replace(_with_labels(entry, tuple(own)), pages=pages)
+        entries[key] = replace(with_labels(entry, tuple(own)), pages=pages)
     draining = (one.id for one in state.nodes if is_draining(one))
     return replace(
         table,
@@ -43,17 +45,19 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
         routing=RouteSettings(
             **cluster_settings(state)._asdict(),
             draining=tuple(sorted(draining)),
-            logs_senders=gate_is_open(state),
+            logs_senders=not is_upgraded,
         ),
     )
 
 
 @lru_cache(maxsize=2048)  # the table is built again whenever a task changes
-def _with_labels(entry: ServiceEntry, routes: tuple[Route, ...]) -> ServiceEntry:
-    """Return the entry with the routes in its fields. A proxy reads the most complete field that is set.
+def _with_label(entry: ServiceEntry, routes: tuple[Route, ...]) -> ServiceEntry:
+    return replace(entry, routes=format_routes(routes))
 
-    One field would do, but a manager of the previous release must derive a table with the same digest.
-    """
+
+@lru_cache(maxsize=2048)
+def _for_previous_release(entry: ServiceEntry, routes: tuple[Route, ...]) -> ServiceEntry:
+    """Spread the routes over the four fields that 0.8.0 reads. This goes when the gate is deleted."""
     full = [route._replace(max_requests=0, deny=(), after="", eject=True) for route in routes]
     basic = []
     for route in full:

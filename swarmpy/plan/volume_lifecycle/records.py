@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import BindSource, ImageVolume, Task, Volume, VolumeUser
-from swarmpy.plan import levels
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes import binds, data, replicas
@@ -81,7 +80,8 @@ def record_binds(now: int, state: ClusterState, unrecorded: Mapping[str, Task], 
     """Make the slots of up to `limit` unrecorded tasks the users of their bind sources, and mark the tasks.
     Only a slot's current run counts, which is its live task or else the newest.
     """
-    if not levels.gate_is_open(state) or not (due := list(filter(has_unrecorded_binds, unrecorded.values()))):
+    due = list(filter(has_unrecorded_binds, unrecorded.values()))
+    if not due:
         return EMPTY_PLAN
     tasks = nsmallest(limit, due, key=attrgetter("created_at", "id"))
     current: dict[tuple[str, int], Task] = {}

@@ -153,10 +153,10 @@ def _gather_sharers(state: ClusterState) -> Iterator[Change]:
 
 
 def _is_as_before_upgrade(state: ClusterState, name: str) -> bool:
-    """Return whether all tasks that mount the volume are from before the end of the last upgrade. The new
-    defaults must not move them, so they are brought together only once one is replaced.
+    """Return whether all tasks that mount the volume started before the cluster adopted the defaults. Those
+    must not move them, so they are brought together only once one is replaced.
     """
-    if state.cluster is None or not levels.gate_is_open(state):
+    if state.cluster is None or state.cluster.feature_level < levels.PREVIOUS_LEVEL:
         return True
     if not state.cluster.upgraded_at:
         return False

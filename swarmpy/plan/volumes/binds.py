@@ -17,7 +17,7 @@ from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import BindContent, BindSource, Node, Service, Task
 from swarmpy.model.streams.bind_sources import Source
-from swarmpy.plan import constraints, levels
+from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import has_same_address, is_reachable
 from swarmpy.plan.volumes import data
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, spreads_on_purpose
@@ -49,7 +49,7 @@ def recorded_paths(task: Task) -> tuple[str, ...]:
 def pinned_paths(state: ClusterState, service: Service | None, task: Task) -> tuple[str, ...]:
     """Return the task's bind sources that decide where it runs."""
     paths = recorded_paths(task)
-    if not paths or service is None or affinity_of(state, service) == NONE or not levels.gate_is_open(state):
+    if not paths or service is None or affinity_of(state, service) == NONE:
         return ()
     special = {item.path for item in _records(state, paths) if item.content == "special"}
     return tuple(path for path in paths if path not in special)

@@ -11,7 +11,7 @@ from swarmpy import __version__
 from swarmpy.cli import upgrade_check
 from swarmpy.cli.commands.swarm.start_daemon import SYSTEMD_RUN_DIR
 from swarmpy.cli.commands.system.doctor import ENGINE_HOST, try_get
-from swarmpy.cli.format.output import echo, echo_lines, warn
+from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client, is_remote
 from swarmpy.host import checks, installation, probe
@@ -57,13 +57,10 @@ def _check_cluster() -> None:
     if (status.get("cluster") or {}).get("available"):
         get = Client(API, timeout=upgrade_check.TIMEOUT).get
         older, advice = upgrade_check.older_nodes(get), ""
-        notice = upgrade_check.upgrade_notice(get)
-        notice += [] if older else upgrade_check.snapshot_notice(get)
+        notice = upgrade_check.upgrade_notice(get) if older else []
     if older:
         reason = upgrade_check.describe_older(older, notice)
         raise CommandError(f"swarmpy install: {reason}\n{advice}Nothing was changed.")
-    if notice:
-        echo_lines([*notice, ""])
 
 
 def _await_live_restore() -> None:

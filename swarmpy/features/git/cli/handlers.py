@@ -215,7 +215,8 @@ def _finish(client: Client, name: str, build: Json) -> None:
     """End as `stack deploy --atomic` does: with the outcome of the release, if there is one, and the URLs."""
 
     def read_services() -> list[Json]:
-        return outlast_outage(lambda: list_stack_objects(client, name, "/services"), warn)
+        services: list[Json] = outlast_outage(lambda: list_stack_objects(client, name, "/services"), warn)
+        return services
 
     if release := build["release"]:
         with outages_first(client, [service["ID"] for service in read_services()]):

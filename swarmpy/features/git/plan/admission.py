@@ -18,7 +18,6 @@ from swarmpy.model.objects import Build, BuildState, Follow, Release, User
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
 from swarmpy.plan.diagnostics import release_outcome
-from swarmpy.plan.levels import gate_is_open, require_gate
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.releases import history
@@ -61,7 +60,6 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
         return [Put(replace(old, repository=repository), "deploy key")], c.Result(id=old.id)
     settings.check(command.settings)
     old_routes = old.settings.routes if old.settings else {}
-    stored_routes.check_gate(state, command.settings.routes)
     stored_routes.check_unclaimed(Owner(state, old.id), old_routes, command.settings.routes)
     user = _deployer(state, old.id)
     new = replace(old, repository=command.repository, settings=command.settings, user_id=user.id, error="")
@@ -138,11 +136,8 @@ def _unfollow(now: int, state: ClusterState, command: c.UnfollowStack) -> Admitt
         # It could not be completed or rolled back on behalf of a user that is gone.
         ledger.put(replace(last, user_id=""))
     kept = None
-    if options := follow.settings:
-        if options.routes or options.entries(previews=False) or options.entries(previews=True):
-            require_gate(state, "unfollowed stacks that keep their variables and routes")
-        if gate_is_open(state):
-            kept = replace(follow, branch="", user_id="", error="", registry_error="", skipped={})
+    if follow.settings:
+        kept = replace(follow, branch="", user_id="", error="", registry_error="", skipped={})
     return [*ledger.changes, *_forget(state, follow, kept)], c.Result(id=follow.id)
 
 

@@ -25,7 +25,6 @@ from swarmpy.model.labels import NAMESPACE_LABEL, canary, snapshots
 from swarmpy.model.labels.volumes import PLACEHOLDER_FILES
 from swarmpy.model.project_mounts import Database, ProjectMounts, below
 from swarmpy.model.specs import ContainerSpec, Mount, ServiceSpec, compact_json, parse_spec, service_view
-from swarmpy.plan import levels
 from swarmpy.plan.access.fields import bind_grant
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.volume_lifecycle.inference import stays_at_one
@@ -148,7 +147,7 @@ class _Paths:
 
     def _becomes_database(self, uses: list[_Use]) -> bool:
         """Return whether the mounts of one path are those of a database file that tasks write to."""
-        if not levels.gate_is_open(self._owner.state) or all(use.mount.read_only for use in uses):
+        if all(use.mount.read_only for use in uses):
             return False
         for use in uses:
             if use.is_outside or not database_files.is_database(use.bind, use.target):

@@ -8,7 +8,6 @@ from swarmpy.model.labels import routes
 from swarmpy.model.objects import FollowSettings
 from swarmpy.model.specs import service_view
 from swarmpy.plan.access.ownership import Owner
-from swarmpy.plan.levels import require_gate
 from swarmpy.plan.lookup.routes import taken
 from swarmpy.plan.releases import history, route_protection, specs
 from swarmpy.state.cluster_state import ClusterState
@@ -49,12 +48,6 @@ def lifts(stored: Mapping[str, str]) -> dict[str, list[str]]:
     """Return the restrictions that each route lifts, and so does not take from the Compose file."""
     texts = (text for value in stored.values() for text in routes.split_routes(value))
     return {routes.parse_route(text).address: routes.lifted(text) for text in texts}
-
-
-def check_gate(state: ClusterState, stored: Mapping[str, str]) -> None:
-    """Raise FailedPrecondition if a manager of the previous release could not read the routes."""
-    if any(lifts(stored).values()):
-        require_gate(state, "stored routes that lift a restriction")
 
 
 def changed(

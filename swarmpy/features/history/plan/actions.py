@@ -11,7 +11,6 @@ from swarmpy.model.objects import Action
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.records import Event, Subject
 from swarmpy.plan.declaration import Admitted
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.state.changes import Delete, Put
@@ -28,7 +27,7 @@ def record(
 ) -> Admitted:
     """Add an `Action` for each thing that a user's command does."""
     found = list(_described(state, command)) if caller or isinstance(command, c.ReportRestore) else []
-    if not found or not gate_is_open(state):
+    if not found:
         return admitted
     author = history.author_of(state, caller) if caller else ""
     added = [

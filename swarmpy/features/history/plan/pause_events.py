@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from swarmpy.features.history.plan import subjects
 from swarmpy.model.streams.records import MINUTE, Event, Subject
-from swarmpy.plan import levels, pause
+from swarmpy.plan import pause
 from swarmpy.plan.lookup.task_names import replica_on_node
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.cluster_state import ClusterState
@@ -17,7 +17,7 @@ _CLUSTER = Subject("cluster", "cluster", "cluster")
 
 def pauses(old: ClusterState, new: ClusterState) -> Iterator[Event]:
     """Yield the start of a pause, a change of its length, or its end."""
-    if old.cluster is None or new.cluster is None or not levels.gate_is_open(new):
+    if old.cluster is None or new.cluster is None:
         return
     at, until = new.cluster.updated_at, new.cluster.repairs_paused_until
     if until == old.cluster.repairs_paused_until or 0 < until <= at:  # `pause.expire` follows

@@ -1,6 +1,5 @@
 """`swarmpy node upgrade`: install this version on all machines, then restart one daemon after another."""
 
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -11,7 +10,6 @@ from swarmpy.cli import upgrade_check
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
-from swarmpy.features.maintenance.cli.api import patiently
 from swarmpy.features.maintenance.cli.machine import Machine
 from swarmpy.features.maintenance.cli.rollout import Rollout, rollout
 from swarmpy.features.maintenance.plan import downtime, order
@@ -69,11 +67,8 @@ def upgrade(parsed: ParsedArgs) -> int:
         unfinished = _finish_earlier_run(run, run.connect(skip_absent=True))
         cluster = run.api.cluster()
         nodes = _outdated(run, cluster, unfinished)
-        if nodes or unfinished:
-            notice = patiently(partial(upgrade_check.upgrade_notice, reader.get))
-            notice += patiently(partial(upgrade_check.snapshot_notice, reader.get, partial(_measure, run)))
-            if not _confirm(run, cluster, nodes, notice):
-                return 0
+        if (nodes or unfinished) and not _confirm(run, cluster, nodes):
+            return 0
         if nodes:
             releases = _install(run, nodes)
             run.each(releases, partial(_switch, run, releases))
@@ -82,15 +77,6 @@ def upgrade(parsed: ParsedArgs) -> int:
             names = " ".join(sorted(run.skipped))
             warn(f"Workers that are down were left out. When they are back: swarmpy node upgrade {names}")
     return 0
-
-
-def _measure(run: Rollout, node_id: str, path: str) -> int | None:
-    """Return the bytes at a path of a node, without the mounts below it. The previous release cannot."""
-    if node_id not in run.machines:
-        return None
-    command = ["timeout", "60", "du", "--summarize", "--one-file-system", "-D", "--block-size=1", "--", path]
-    size = run.machines[node_id].shell().run(command).output.rpartition("\n")[2].partition("\t")[0]
-    return int(size) if size.isdecimal() else None
 
 
 def _finish_earlier_run(run: Rollout, cluster: Cluster) -> set[str]:
@@ -136,7 +122,7 @@ def _outdated(run: Rollout, cluster: Cluster, unfinished: set[str]) -> list[Node
     return [node for node in nodes if node.version != __version__ or node.state != "ready"]
 
 
-def _confirm(run: Rollout, cluster: Cluster, nodes: list[Node], notice: list[str]) -> bool:
+def _confirm(run: Rollout, cluster: Cluster, nodes: list[Node]) -> bool:
     steps, outages = [], []
     for number, node in enumerate(nodes, 1):
         steps.append(f"{number}. {node.name}: upgrade from {node.version} to {__version__}")
@@ -145,13 +131,7 @@ def _confirm(run: Rollout, cluster: Cluster, nodes: list[Node], notice: list[str
         outages.append(order.quorum_outage(cluster, node, [item.id for item in nodes[: number - 1]]))
     if any(node.version == PREVIOUS_RELEASE and not node.too_old for node in cluster.managers):
         steps.append(f"The managers can be downgraded to {PREVIOUS_RELEASE} until the last one is upgraded.")
-    if not run.confirm([*steps, *notice], list(filter(None, outages))):
-        return False
-    if notice and sys.stdin and sys.stdin.isatty():
-        print("Upgrade, with these changes? [y/N] ", end="", flush=True)
-        if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-            raise order.Refusal("the upgrade was not confirmed")
-    return True
+    return run.confirm(steps, list(filter(None, outages)))
 
 
 def _install(run: Rollout, nodes: list[Node]) -> dict[str, str]:

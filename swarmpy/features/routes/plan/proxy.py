@@ -47,7 +47,7 @@ def proxy_config(
         return _with_versions(plain, versioned.get(service.id, []), lost_peers)
 
     backends = (
-        backend(service, route._replace(eject=route.address not in service.no_ejection))
+        backend(service, route._replace(eject=route.eject and route.address not in service.no_ejection))
         for service in table.services
         if (text := service.limited_routes or service.full_routes or service.routes)
         for route in routes_of({LABEL: text})
@@ -55,9 +55,7 @@ def proxy_config(
     settings = Settings(*(getattr(table.routing, field) for field in Settings._fields))
     lost = frozenset(one.addresses[0] for one in table.endpoints if one.vtep in lost_peers and one.addresses)
     draining = node_id in table.routing.draining
-    return ProxyConfig(
-        settings, tuple(backends), certificates, draining, lost, logs_senders=table.routing.logs_senders
-    )
+    return ProxyConfig(settings, tuple(backends), certificates, draining, lost)
 
 
 def _with_versions(backend: Backend, endpoints: list[Endpoint], lost_peers: Set[str]) -> Backend:

@@ -15,7 +15,6 @@ from swarmpy.model.commands import StartSnapshot
 from swarmpy.model.objects import Snapshot, SnapshotScope
 from swarmpy.model.snapshots import ResticSnapshot, host_of
 from swarmpy.plan.access.roles import DEPLOY
-from swarmpy.plan.levels import require_gate
 from swarmpy.plan.releases.history import service_names
 from swarmpy.plan.volumes.saved import data_of, repositories
 
@@ -112,7 +111,6 @@ class SnapshotsApi:
 
     async def _scope(self, stack: str) -> SnapshotScope:
         state = await self._context.unfiltered_control().read_state()
-        require_gate(state, "snapshots of one stack")
         if not stack or not (services := service_names(await self._context.control().read_state(), stack)):
             raise HttpError(404, f"stack {stack!r} not found: see 'swarmpy stack ls'")
         user = restricted_user()

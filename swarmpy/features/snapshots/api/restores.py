@@ -42,7 +42,6 @@ from swarmpy.plan import images
 from swarmpy.plan.access.commands import check_data, owns_data
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases import data
 from swarmpy.plan.restore import DEFAULT_GRACE
 from swarmpy.plan.volume_lifecycle import sources
@@ -140,7 +139,7 @@ class RestoresApi:
                 found_on=[copy.node.id for copy in existing.copies],
             )
             commands = sources.with_remainder(state, manifest, command) if new_name == name else [command]
-            if body.strict_flag(request, "no-snapshot") and gate_is_open(state):
+            if body.strict_flag(request, "no-snapshot"):
                 commands = list(map(_without_snapshot, commands))
             taken = short_time((entry.snapshot_id == manifest.id and manifest.started_at) or entry.taken_at)
             await output.emit(

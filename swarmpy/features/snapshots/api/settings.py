@@ -16,6 +16,7 @@ from swarmpy.features.snapshots.streams.nodes import probe_gateway, probe_reposi
 from swarmpy.features.snapshots.streams.store import NodeStore
 from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
 from swarmpy.model.commands import ConfigureSnapshots
+from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import BuiltInRepository, Repository, SnapshotSettings
 from swarmpy.model.restic import BUILT_IN
@@ -23,7 +24,6 @@ from swarmpy.model.snapshots import host_of
 from swarmpy.model.streams.snapshots import ProbeParams
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.cluster.defaults import SNAPSHOT_SCHEDULE, built_in_snapshots
-from swarmpy.plan.levels import require_gate
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.fan_out import ask_each
 
@@ -104,8 +104,6 @@ async def configure(context: ApiContext, restic: Restic, update: Update, request
     """Apply an update, and return what the test of the repository found. Raises HttpError or ClusterError."""
     state = await context.control().read_state()
     old = settings_of(state)
-    if (update.repository or {}).get("location") == BUILT_IN:
-        require_gate(state, "built-in snapshots")
     new = updated(context.clock.now(), old, update, require_cluster(state).built_in)
     result: dict[str, Any] = {"created": False, "tested": [], "failed": []}
     if new.repository.is_built_in:
@@ -226,9 +224,9 @@ async def _test_built_in(context: ApiContext, state: ClusterState) -> dict[str, 
 async def password(context: ApiContext) -> str:
     """Return the built-in repository's password, and note that somebody has it."""
     state = await context.control().read_state()
-    require_gate(state, "built-in snapshots")
     built_in = require_cluster(state).built_in
-    assert built_in is not None
+    if built_in is None:
+        raise FailedPrecondition("the cluster is still being upgraded: try again in a moment")
     if (settings := settings_of(state)) is not None and not settings.password_shown:
         await context.submit(ConfigureSnapshots(settings=replace(settings, password_shown=True)))
     return built_in.repository.password

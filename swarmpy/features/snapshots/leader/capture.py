@@ -46,7 +46,6 @@ from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.pki.backup import SALT_BYTES
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.volumes.mounts import record_of
@@ -306,7 +305,7 @@ class Capture:
             node_name=node.hostname,
             volumes=names,
             freeze_timeout=freeze_timeout(self._settings, self._run) / SECOND,
-            backs_off=self._run.scheduled and gate_is_open(self._state),
+            backs_off=self._run.scheduled,
             command_timeout=(self._settings.command_timeout or DEFAULT_COMMAND_TIMEOUT) / SECOND,
             commands={key: text for key, text in selection.commands(self._state).items() if key in services},
             needs_command=tuple(sorted(selection.needing_command(self._state, node_id).intersection(names))),

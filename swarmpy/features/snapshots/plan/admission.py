@@ -13,7 +13,6 @@ from swarmpy.model.objects import Snapshot, SnapshotPlacement, SnapshotSettings
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
-from swarmpy.plan.levels import require_gate
 from swarmpy.plan.volumes.saved import history
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -109,8 +108,6 @@ def _configure(now: int, state: ClusterState, settings: SnapshotSettings | None)
     old = settings_of(state)
     if settings is not None:
         check_settings(settings)
-        if settings.include:
-            require_gate(state, "snapshots of bind mounts")
         if old is not None and old.uses_gateway:
             settings = replace(settings, legacy_nodes=())
     if (built_in := cluster.built_in) is not None:
@@ -175,6 +172,6 @@ COMMANDS = (
     Declaration(c.ConfigureSnapshots, _admit_configure),
     Declaration(c.StartSnapshot, _admit_start, Permission.OWN_DATA, audit=ROUTINE),
     Declaration(c.RecordSnapshot, _admit_record, audit=ROUTINE),
-    Declaration(c.PlaceSnapshots, _admit_place, audit=ROUTINE, gated="built-in snapshots"),
+    Declaration(c.PlaceSnapshots, _admit_place, audit=ROUTINE),
     Declaration(c.IsolateSnapshots, _admit_isolate),
 )

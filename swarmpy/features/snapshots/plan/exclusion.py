@@ -9,7 +9,6 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Volume
 from swarmpy.model.snapshots import is_path
 from swarmpy.model.storage import is_anonymous
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.volumes.binds import pinned_sources
 from swarmpy.plan.volumes.data import is_dispensable
 from swarmpy.plan.volumes.kept import kept_by_service
@@ -20,7 +19,7 @@ from swarmpy.state.cluster_state import ClusterState
 def made_up_names(state: ClusterState, names: Set[str]) -> set[str]:
     """Return those of `names` that the Engine made up, and that no later task mounts."""
     found = set(filter(is_anonymous, names))
-    if found and gate_is_open(state):
+    if found:
         found -= {volume.name for volumes in kept_by_service(state).values() for volume in volumes}
     return found
 

@@ -20,7 +20,6 @@ from swarmpy.model.snapshots import (
 )
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import EXCLUDED, Outcome
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
@@ -164,7 +163,7 @@ def _status(
         error=error,
         retired=not active,
         frozen_for=outcome.frozen_for if outcome else 0,
-        left_out=selection.left_out.get(key, "") if gate_is_open(state) else "",
+        left_out=selection.left_out.get(key, ""),
     )
     if entry is not None:
         status = replace(

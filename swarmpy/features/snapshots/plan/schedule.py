@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from swarmpy.model.labels.cron import Schedule, parse_cron
 from swarmpy.model.objects import Snapshot, SnapshotSettings, VolumeSnapshot
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.problem_types import HOUR, MINUTE
 from swarmpy.plan.volumes.saved import Key, history, latest_stored, volume_entries
 from swarmpy.state.cluster_state import ClusterState
@@ -75,8 +74,6 @@ def due_at(now: int, state: ClusterState) -> int:
     scheduled = (item.requested_at for item in state.snapshots if item.scheduled and not item.verify)
     last = max((time for time in scheduled if time < now + MAX_GRACE), default=0)
     due = next_after(settings, max(last, settings.since if settings.since < now + MAX_GRACE else 0))
-    if not gate_is_open(state):
-        return due
     stored = {key for key, entry in _entries(state).items() if entry.taken_at}
     times = data_times(state, settings)
     if settings.repository.is_built_in and not stored:

@@ -252,5 +252,5 @@ COMMANDS = (
     Declaration(RecordVolume, _admit_record, Permission.OWN_VOLUME, audit=ROUTINE),
     Declaration(ForgetVolume, _admit_forget, Permission.OWN_VOLUME, audit=ROUTINE),
     Declaration(ReportSurvey, _admit_survey, audit=ROUTINE),
-    Declaration(ReportBindSources, _admit_bind_survey, gated="records of bind sources", audit=ROUTINE),
+    Declaration(ReportBindSources, _admit_bind_survey, audit=ROUTINE),
 )

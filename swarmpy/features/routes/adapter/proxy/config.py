@@ -114,7 +114,7 @@ def render(
         *_defaults(max((one.idle_timeout for one in routes), default=DEFAULT_IDLE_TIMEOUT)),
         *_listeners(config.settings, directory, ipv6=ipv6),
         " http-request allow if { stopping }",
-        *(access_log.SENDER_RULES if config.logs_senders else ()),
+        *access_log.SENDER_RULES,
         *_forwarded_headers(config.settings),
         *_read_request(config.settings),
         *([] if canaries else _dispatch_plain(directory)),
@@ -452,7 +452,7 @@ def _resume_frontend(directory: str, config: ProxyConfig) -> Iterator[str]:
     yield _INHERIT_PEER
     yield from access_log.directives("%[var(txn.path)]")
     yield _RESUME_STATE.format(hops="%[var(txn.hops,0)]")
-    yield from access_log.SENDER_RULES if config.logs_senders else ()
+    yield from access_log.SENDER_RULES
     yield f" http-request set-var(txn.route) {state(1)},regsub([.]canary$,)"
     yield f" http-request set-var(txn.start) {state(2)},add(0)"
     yield f" http-request set-var(txn.hops) {state(3)},add(1)"

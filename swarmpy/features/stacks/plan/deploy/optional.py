@@ -23,7 +23,7 @@ from swarmpy.model.labels.volumes import FROM_LABEL, parse_lenders
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, service_view
-from swarmpy.plan import constraints, levels
+from swarmpy.plan import constraints
 from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.orchestrator.slots import is_template_dirty, new_task, spec_parts
@@ -303,8 +303,6 @@ def _borrowing(
         elif old and (obstacle := _why_apart(draft, view, old, lender)):
             if inherited.skipped(draft.state, draft.stack, view.name, obstacle):  # see planner.plan
                 raise StackError("service", view.name, InvalidArgument(obstacle))
-        elif not levels.gate_is_open(draft.state):
-            obstacle = "the cluster's upgrade is not complete; deploy again when it is"
         elif view.mode.api_name.startswith("global"):
             obstacle = "a global service cannot follow them to one node"
         elif not kept.applies_to(draft.state, Service(id="", name=lender, spec=text)):

@@ -11,7 +11,6 @@ from swarmpy.model.kinds import NETWORK
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.plan.diagnostics import earlier_failures, release_outcome
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import data, history, specs
 from swarmpy.state.changes import Change, Put
@@ -87,7 +86,7 @@ class Ledger:
         if verdict.state == "failed" and (advice := data.way_back(self.state, release)):
             reason += f"; {advice}"
         ended = replace(release, state=verdict.state, reason=reason, failed=verdict.failed)
-        if verdict.state == "failed" and gate_is_open(self.state):
+        if verdict.state == "failed":
             ended = replace(ended, started_nothing=not self._may_have_started(release))
         ended = self.put(replace(ended, steps=b"", ended_at=self.now))
         if retention.is_empty(self.state, ended):
