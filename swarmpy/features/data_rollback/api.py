@@ -83,8 +83,9 @@ class DataRollbackApi:
         state = await self._after_uploads(stack)
         if require_cluster(state).snapshots is None and not params.no_snapshot:
             raise FailedPrecondition(f"the present data cannot be kept, because {NOT_CONFIGURED}")
+        now = max(state.at, self._context.clock.now())
         current = releases.latest(state, stack)
-        target, following = choice.choose_releases(state, current, params.to)
+        target, following = choice.choose_releases(now, state, current, params.to)
         target, notes = choice.without_failures(state, target)
         manifests = await self._manifests(state, following)
         chosen = choice.choose_volumes(state, following, manifests, params.volumes)

@@ -23,6 +23,7 @@ from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
 from swarmpy.plan.admission import release_data
 from swarmpy.plan.admission.tasks import MAX_IMAGE_VOLUMES, MAX_PATH_LENGTH
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.releases import data
 from swarmpy.plan.volume_lifecycle import unmounted
 from swarmpy.plan.volume_lifecycle.image_volumes import running_tasks
 from swarmpy.state.cluster_state import ClusterState
@@ -226,5 +227,8 @@ async def with_snapshot(
     command = f"swarmpy stack rollback --data --to {need.scope.release - 1} {need.scope.stack}"
     is_undoable = kept.volumes and need.scope.release > 1 and not rollback
     notes = (*last.notes, f"to undo this release with its data: {command}") if is_undoable else last.notes
+    if is_undoable and (failure := data.unrepaired_failure(state, need.scope.stack)):
+        command = data.undo_command(state, failure)
+        notes = (*notes, f"to return to before release {failure.number}, which has failed: {command}")
     reported = replace(last, notes=notes, warnings=(*last.warnings, *kept.warnings))
     return [reported if step is last else step for step in steps]

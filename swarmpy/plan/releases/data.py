@@ -1,14 +1,22 @@
 """What a stack's releases may have done to its data, and the command that takes that back."""
 
+import shlex
 from collections.abc import Collection, Iterator
 
+from swarmpy.model import storage
+from swarmpy.model.images import repository_of
 from swarmpy.model.labels import cron
 from swarmpy.model.objects import Release, ReleaseSpec, Service, Task
 from swarmpy.model.specs import ServiceSpec, service_view
+from swarmpy.plan.lookup import needs
+from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.volumes.data import is_database
 from swarmpy.plan.volumes.saved import data_of
 from swarmpy.state.cluster_state import ClusterState
+
+MAX_DEFAULT_AGE = DAY
+"""Data returns to an earlier time than this (ns) only if the user names the release."""
 
 
 def is_unscheduled_job(spec: ServiceSpec) -> bool:
@@ -59,24 +67,94 @@ def jobs_run(state: ClusterState, release: Release) -> list[str]:
     return sorted({task.service_name for task in _started_tasks(state, release) if task.job})
 
 
-def way_back(state: ClusterState, release: Release) -> str:
-    """Return how the release may have migrated the stack's data, with the way back. Otherwise ""."""
-    last = predecessor(state, release)
-    if last is None or release.data or state.cluster is None or state.cluster.snapshots is None:
+def ran_on_data(state: ClusterState, release: Release) -> bool:
+    """Return whether the release has started a job, or a new image that can reach the stack's data."""
+    if release.source == "rollback" or release.started_nothing:
+        return False
+    if not release.specs:
+        return bool(release.changed)
+    for old, new in _changes(state, release):
+        if is_unscheduled_job(_view(new)):
+            return True
+        if (old is None or old.image != new.image) and _reaches_data(state, release, new.name):
+            return True
+    return False
+
+
+def _reaches_data(state: ClusterState, release: Release, name: str) -> bool:
+    """Return whether the service has data, or may call one that has. Any may call its stack's database."""
+    images = (spec.image for spec in history.specs_of(state, release).values())
+    if any(storage.is_database(repository_of(image)) for image in images):
+        return True
+    if (service := state.service_named(name)) is None:
+        return True  # it was removed, so what it called is unknown
+    return bool(data_of(state, {name, *(other.name for other in needs.needed(state, service))}))
+
+
+def unrepaired_failure(state: ClusterState, stack: str, before: int | None = None) -> Release | None:
+    """Return the first of the last releases that ran on the data and did not succeed, if there are any.
+
+    The snapshots before the others may have its damage. A release that succeeded on the data ends the series,
+    and so does a rollback with data. A rollback of code repairs nothing, so it does not.
+    """
+    first = None
+    for item in reversed(history.releases_of(state, stack)):
+        if before is not None and item.number >= before:
+            continue
+        if (item.data and item.data.phase == "done") or predecessor(state, item) is None:
+            break
+        if ran_on_data(state, item):
+            if item.state == "succeeded":
+                break
+            first = item
+    return first
+
+
+def first_failure(state: ClusterState, release: Release) -> Release:
+    """Return the release that begins this one's series of failures, or else this one."""
+    if release.state == "succeeded":
+        return release
+    return unrepaired_failure(state, release.stack, release.number) or release
+
+
+def undo_command(state: ClusterState, release: Release) -> str:
+    """Return the command that returns code and data to just before the release, or "" for the first."""
+    if (last := predecessor(state, release)) is None:
+        return ""
+    return shlex.join(["swarmpy", "stack", "rollback", "--data", "--to", str(last.number), release.stack])
+
+
+def way_back(state: ClusterState, release: Release, now: int = 0) -> str:
+    """Return how the release may have migrated the stack's data, with the way back. Otherwise "".
+
+    `now` is the time at which that is shown, by default the state's.
+    """
+    command = undo_command(state, release)
+    if not command or release.data or state.cluster is None or state.cluster.snapshots is None:
         return ""
     members = filter(None, map(state.service_named, history.service_names(state, release.stack)))
     tasks = [task for service in members for task in state.tasks_of(service.id)]
     if not data_of(state, {task.service_name for task in tasks}):
         return ""
-    command = f"'swarmpy stack rollback --data --to {last.number} {release.stack}'"
+    first = first_failure(state, release)
+    if first.id != release.id:
+        advice = (
+            f"release {first.number} failed earlier, and may have damaged the data: "
+            f"'{undo_command(state, first)}' brings back the data from before that"
+        )
+        if (now or state.at) - first.created_at > MAX_DEFAULT_AGE:
+            advice += ", which is over a day old"
+            if ran_on_data(state, release):
+                advice += f", and '{command}' undoes only release {release.number}"
+        return advice
     if jobs := ", ".join(jobs_run(state, release)):
-        return f"job {jobs} has run, which a rollback does not undo: {command} brings the data back too"
+        return f"job {jobs} has run, which a rollback does not undo: '{command}' brings the data back too"
     if (
         any(map(is_database, tasks))
         and any(_started_tasks(state, release))
         and may_change_data(state, release)
     ):
-        return f"if it has migrated the database, {command} brings the data back too"
+        return f"if it has migrated the database, '{command}' brings the data back too"
     return ""
 
 

@@ -96,11 +96,12 @@ def _describe(source: Source, lost_at: int) -> str:
     if not source.is_exact:
         return f"{source.name} from {date} or earlier"
     return f"{source.name} from {date}" + (
-        f" ({_age(lost_at - source.time)} before the loss)" if lost_at else ""
+        f" ({age(lost_at - source.time)} before the loss)" if lost_at else ""
     )
 
 
-def _age(nanoseconds: int) -> str:
+def age(nanoseconds: int) -> str:
+    """Format a duration in its largest unit."""
     seconds = max(nanoseconds // SECOND, 0)
     for unit, length in (("days", 86_400), ("hours", 3600), ("minutes", 60)):
         if seconds >= 2 * length:

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import json
+import re
 from functools import partial
 
 import pytest
@@ -11,18 +12,21 @@ from swarmpy.api.context import ApiContext
 from swarmpy.api.resources.services import ServicesApi
 from swarmpy.api.volumes.operations import VolumeOperations
 from swarmpy.features.data_rollback.api import Body, DataRollbackApi
+from swarmpy.features.data_rollback.plan.choice import choose_releases
 from swarmpy.features.history.plan.actions import action_events
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.stacks.plan.deploy import Stack, services
 from swarmpy.features.stacks.plan.deploy.draft import Draft
+from swarmpy.features.stacks.plan.releases.problems import release_problems
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import Role
-from swarmpy.model.objects import VolumeRestore
+from swarmpy.model.objects import Release, VolumeRestore
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.plan.problem_types import DAY, Facts
 from swarmpy.plan.releases import history
 from swarmpy.plan.releases.data import changes_since, way_back
 from swarmpy.plan.restore import restore as restore_state
@@ -444,5 +448,101 @@ def test_a_job_whose_work_was_rolled_back_runs_again_when_it_is_deployed_again(s
         await shop.roll_back(to=3)
         await shop.ended()
         assert await redeployment() == [("keep",)]
+
+    shop.after_two_releases(scenario)
+
+
+async def fail_a_migration(shop, version):
+    """Release a job that writes its version to the database's volume, and fails. Return the release."""
+    shop.is_watching = False
+    await shop.submit("shop_migrate", version, f"crash:{version}", job=True)
+    shop.box("w1").volumes.content["data"] += b"<%d>" % version
+    while (release := await shop.latest()).state == "running":
+        await asyncio.sleep(0.5)
+    assert release.state == "failed"
+    await asyncio.sleep(40)
+    return release
+
+
+def fixes(state, now):
+    facts = Facts(now=now, wall=now, state=state, leader=None, reachable=frozenset(), statuses={})
+    return [one.fix for one in release_problems(facts) if not one.superseded]
+
+
+@pytest.mark.parametrize("between", ["nothing", "rollback", "variable"])
+def test_after_a_series_of_failed_releases_the_data_is_from_before_the_first(shop, between):
+    async def scenario():
+        await fail_a_migration(shop, 3)
+        if between == "rollback":
+            undo = Release(id="undo", stack="shop", source="rollback", restores=2)
+            await send(shop, c.StartRelease(release=undo))
+        elif between == "variable":
+            await shop.submit("shop_front", 9, "web:2", env=["DEBUG=1"])
+        await asyncio.sleep(40)
+        last = await fail_a_migration(shop, 4)
+        state = await shop.state()
+        for text in (last.reason, *fixes(state, state.at)):
+            assert re.findall("'(swarmpy stack rollback.*?)'", text) == [
+                "swarmpy stack rollback --data --to 2 shop"
+            ]
+        assert (await shop.roll_back())["target"]["number"] == 2
+        await shop.ended()
+        assert b"<" not in shop.content()["data"]
+
+    shop.after_two_releases(scenario)
+
+
+def test_a_failed_release_that_cannot_reach_the_data_begins_no_series(shop):
+    async def scenario():
+        shop.is_watching = False
+        await shop.submit("shop_front", 3, "crash:3")
+        await asyncio.sleep(120)
+        assert (await shop.latest()).state == "failed"
+        assert "--to 3 shop" in (await fail_a_migration(shop, 4)).reason
+        assert (await shop.roll_back(dry_run=True))["target"]["number"] == 3
+
+    shop.after_two_releases(scenario)
+
+
+def test_a_series_that_began_over_a_day_ago_offers_both_choices(shop):
+    async def scenario():
+        first = await fail_a_migration(shop, 3)
+        last = await fail_a_migration(shop, 4)
+        state = await shop.state()
+        now = first.created_at + DAY + 1
+        with pytest.raises(FailedPrecondition, match="release 3 is over a day old") as refusal:
+            choose_releases(now, state, last, None)
+        for text in (refusal.value.message, *fixes(state, now)):
+            assert re.findall(r"--data --to (\d) shop", text) == ["2", "3"]
+        assert [choose_releases(now, state, last, to)[1].number for to in (2, 3)] == [3, 4]
+
+    shop.after_two_releases(scenario)
+
+
+def test_a_long_series_of_failures_does_not_push_its_first_out_of_the_history(shop, monkeypatch):
+    async def scenario():
+        monkeypatch.setattr(history, "limit", lambda _: 2)
+        for version in range(3, 8):
+            await fail_a_migration(shop, version)
+        assert (await shop.roll_back(dry_run=True))["target"]["number"] == 2
+        with pytest.raises(FailedPrecondition, match="release 4 has expired"):
+            await shop.roll_back(to=3)
+
+    shop.after_two_releases(scenario)
+
+
+def test_after_a_change_of_only_a_variable_the_release_must_be_named(shop):
+    async def scenario():
+        await shop.submit("shop_db", 3, "web:2", env=["DEBUG=1"])
+        await shop.ended()
+        with pytest.raises(FailedPrecondition, match="release 3 ran no job and no new image") as refusal:
+            await shop.roll_back()
+        assert re.findall("'swarmpy (.*?)'", refusal.value.message) == [
+            "stack rollback --data --to 1 shop",
+            "stack rollback shop",
+        ]
+        await shop.roll_back(to=1)
+        await shop.ended()
+        shop.assert_version(b"1")
 
     shop.after_two_releases(scenario)

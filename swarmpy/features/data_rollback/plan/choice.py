@@ -2,6 +2,7 @@
 
 import dataclasses
 from collections.abc import Collection, Iterator, Sequence
+from itertools import pairwise
 
 from msgspec.structs import replace
 
@@ -21,6 +22,7 @@ from swarmpy.plan.releases import data, history, specs
 from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.data import is_database
 from swarmpy.plan.volumes.mounts import mounts_name, node_name, record_of
+from swarmpy.plan.volumes.recovery import age
 from swarmpy.plan.volumes.saved import data_of, volume_entries
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
@@ -34,25 +36,59 @@ class Choice:
     left: dict[str, str] = dataclasses.field(default_factory=dict)
 
 
-def choose_releases(state: ClusterState, current: Release, number: int | None) -> tuple[Release, Release]:
+def choose_releases(
+    now: int, state: ClusterState, current: Release, number: int | None
+) -> tuple[Release, Release]:
     """Return the release to return to, and the later one whose snapshot has its data. Raises ClusterError."""
-    stack = current.stack
-    changing = [item for item in history.releases_of(state, stack) if data.may_change_data(state, item)]
+    releases = history.releases_of(state, current.stack)
     if number is None:
-        last = next((item for item in reversed(changing) if item.source != "rollback"), None)
-        if last is None or (before := data.predecessor(state, last)) is None:
-            raise FailedPrecondition(
-                f"no release of stack {stack} has changed an image or run a job: leave out --data, or return "
-                "a volume to a time with 'swarmpy snapshot restore'"
-            )
-        return before, last
+        return _default_releases(now, state, releases)
     target = rollback.choose_target(state, current, number)
-    if (following := next((item for item in changing if item.number > number), None)) is None:
+    for last, item in pairwise(one for one in releases if one.number >= number):
+        if item.number > last.number + 1 and item.changed:  # empty ones leave gaps too
+            raise FailedPrecondition(
+                f"release {last.number + 1} has expired, so the data of release {number} cannot be found: "
+                "choose a later one, or a snapshot in 'swarmpy snapshot ls'"
+            )
+        if data.may_change_data(state, item):
+            return target, item
+    raise FailedPrecondition(
+        f"no release after {number} has changed an image or run a job: leave out --data, or return a "
+        "volume to a time with 'swarmpy snapshot restore'"
+    )
+
+
+def _default_releases(now: int, state: ClusterState, releases: list[Release]) -> tuple[Release, Release]:
+    """Undo the last release, with the failed ones before it. If that may not be meant, list the choices."""
+    changes = [item for item in releases if item.source != "rollback" and item.changed]
+    last = next((item for item in reversed(changes) if _has_run(state, item)), None)
+    first = data.first_failure(state, last) if last else None
+    if last is None or first is None or (target := data.predecessor(state, first)) is None:
         raise FailedPrecondition(
-            f"no release after {number} has changed an image or run a job: leave out --data, or return a "
-            "volume to a time with 'swarmpy snapshot restore'"
+            f"no release of stack {releases[-1].stack} has changed an image or run a job: leave out --data, "
+            "or return a volume to a time with 'swarmpy snapshot restore'"
         )
-    return target, following
+    later = [item for item in changes if item.number > last.number]
+    choices = [_offer(now, state, item) for item in {first.number: first, last.number: last}.values()]
+    if later and any(item.state == "succeeded" for item in (last, *later)):
+        reason = f"release {later[-1].number} ran no job and no new image"
+        choices.append(f"'swarmpy stack rollback {last.stack}' leaves the data as it is")
+    elif now - first.created_at > data.MAX_DEFAULT_AGE:
+        reason = f"release {first.number} is over a day old"
+    else:
+        return target, first
+    raise FailedPrecondition(f"{reason}, so name the release to return to: {'; '.join(choices)}")
+
+
+def _has_run(state: ClusterState, release: Release) -> bool:
+    return data.may_change_data(state, release) and not release.started_nothing
+
+
+def _offer(now: int, state: ClusterState, release: Release) -> str:
+    return (
+        f"'{data.undo_command(state, release)}' sets aside the writes since release {release.number} "
+        f"({age(now - release.created_at)} ago)"
+    )
 
 
 def without_failures(state: ClusterState, target: Release) -> tuple[Release, list[str]]:

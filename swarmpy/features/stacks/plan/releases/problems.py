@@ -22,20 +22,22 @@ def release_problems(facts: Facts) -> Iterator[Problem]:
         remedy = "push a fix" if is_pushed else "deploy again or roll back"
         if release.restores:
             remedy = "deploy a version that works"
-        way_back = data.way_back(facts.state, release)
+        way_back = data.way_back(facts.state, release, facts.now)
+        recorded = data.way_back(facts.state, release, release.ended_at)
         fix = f"see 'swarmpy stack history {release.stack}', then {remedy}"
         is_superseded = any(
             item.data or item.source != "rollback" or item.number > release.number + 1 for item in later
         )
         # The code is back, but may fail on what the job has left.
-        is_open = way_back and not is_superseded and data.jobs_run(facts.state, release)
+        has_run = data.jobs_run(facts.state, release) or data.first_failure(facts.state, release) != release
+        is_open = way_back and not is_superseded and has_run
         problem = Problem(
             kind="release",
             subject=release.id,
             name=release.stack,
             severity="warning",
             label=f"Release {release.number}{origin} failed",
-            detail=release.reason.removesuffix(f"; {way_back}"),
+            detail=release.reason.removesuffix(f"; {recorded}"),
             fix=f"{way_back}; or {remedy}" if way_back else fix,
             link=f"stacks/{quote(release.stack, safe='')}",
             stack=release.stack,

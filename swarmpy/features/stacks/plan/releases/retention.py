@@ -4,7 +4,7 @@ from itertools import pairwise
 
 from swarmpy.features.stacks.plan.releases import overrides, rollback
 from swarmpy.model.objects import Release
-from swarmpy.plan.releases import history
+from swarmpy.plan.releases import data, history
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -28,17 +28,20 @@ def expired(state: ClusterState, stack: str) -> list[Release]:
     limit = history.limit(state)
     if len(counted) <= limit:
         return repeated
-    needed = _needed(state, releases[-1])
+    needed = _needed(state, releases)
     old = [item for item in releases if item.number < counted[-limit].number and item.id not in needed]
     return [*repeated, *old]
 
 
-def _needed(state: ClusterState, latest: Release) -> set[str]:
+def _needed(state: ClusterState, releases: list[Release]) -> set[str]:
     """Return the IDs of the releases that a rollback would return to, and of the baselines of overrides."""
+    latest = releases[-1]
     automatic = history.last_successful(state, latest.stack, latest.number)
     targets = [automatic, rollback.default_target(state, latest)]
     if automatic is not None and latest.atomic and latest.state == "running":  # it may yet be undone
         targets.append(rollback.default_target(state, automatic))
+    if first := data.unrepaired_failure(state, latest.stack):
+        targets += [first, data.predecessor(state, first)]
     kept = [latest, *filter(None, targets)]
     baselines = [overrides.baseline(state, item) for item in kept]
     return {item.id for item in (*kept, *baselines) if item}
