@@ -4,7 +4,6 @@ import asyncio
 import json
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
@@ -250,11 +249,8 @@ async def test_dns_provider_errors_hide_the_credentials(real, monkeypatch):
     wrong = replace(real.provider, options={**real.provider.options, "auth_token": "wrong-token"})
     with pytest.raises(AcmeError, match=r"401 .*unknown key <auth_token>"):
         await real.acme.set_record(wrong, HOST, "x", present=True)
-    with pytest.raises(AcmeError, match="unknown DNS provider nosuch"):
+    with pytest.raises(AcmeError, match="DNS provider nosuch is unknown"):
         await real.acme.set_record(replace(wrong, provider="nosuch"), HOST, "x", present=True)
-    monkeypatch.setitem(sys.modules, "lexicon._private.discovery", None)
-    with pytest.raises(AcmeError, match=r"swarmpy\[dns\]"):
-        await real.acme.set_record(real.provider, HOST, "x", present=True)
 
 
 @pytest.mark.pebble

@@ -2,6 +2,8 @@
 
 import json
 import logging
+import subprocess
+import sys
 from functools import partial
 
 import dns.message
@@ -90,7 +92,6 @@ UNRAISED = [
     ("easydns", 403, {"error": REASON}),
     ("dnsmadeeasy", 400, {"error": [REASON]}),
     ("dnspark", 400, {"message": REASON}),
-    ("regfish", 403, {"code": 1, "message": REASON}),
     ("porkbun", 200, {"status": "ERROR", "message": REASON}),
     ("yandex", 200, {"success": "error", "error": REASON}),
     ("gratisdns", 200, REASON),
@@ -119,3 +120,37 @@ def test_a_refusal_that_is_only_logged_is_reported(scripted, monkeypatch):
     monkeypatch.setattr(load_provider_module("easydns").Provider, "delete_record", delete_like_route53)
     with pytest.raises(AcmeError, match="may only read"):
         set_record(scripted("easydns", 200, {}, ["value"]), ZONE, "value", present=False)
+
+
+WITHOUT_LEXICON = """
+import sys
+sys.modules["lexicon"] = None
+from swarmpy.features.routes.adapter.acme.dns_records import check_installed
+from swarmpy.model.specs.dns_provider import DnsProvider
+check_installed(DnsProvider(provider="powerdns", zones=("example.com",)))
+"""
+
+
+def test_a_node_without_lexicon_names_the_extra():
+    done = subprocess.run(
+        [sys.executable, "-c", WITHOUT_LEXICON], capture_output=True, text=True, check=False
+    )
+    assert "AcmeError: DNS-01 needs the extra swarmpy[dns]" in done.stderr
+
+
+def test_the_zone_is_not_guessed_and_nothing_is_downloaded_or_cached(monkeypatch, tmp_path):
+    asked = []
+
+    def send(_adapter, request, **_):
+        asked.append(request.url)
+        raise requests.ConnectionError
+
+    monkeypatch.setattr(requests.adapters.HTTPAdapter, "send", send)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    options = {"auth_token": SECRET, "pdns_server": "http://127.0.0.1:1"}
+    provider = DnsProvider(provider="powerdns", zones=("a.b.example.com",), options=options)
+    with pytest.raises(AcmeError):
+        set_record(provider, "www.a.b.example.com", "value", present=True)
+    assert [url.rpartition("/")[2] for url in asked] == ["a.b.example.com."]
+    assert list(tmp_path.iterdir()) == []

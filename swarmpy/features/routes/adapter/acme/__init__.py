@@ -4,14 +4,12 @@ import asyncio
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING
 
 from swarmpy.features.routes.port.acme import AcmeError, ChallengeType, OrderStatus
 from swarmpy.model.objects import AcmeAccount
 from swarmpy.model.specs.dns_provider import DnsProvider
-
-if TYPE_CHECKING:
-    from swarmpy.features.routes.adapter.acme.client import Session
+lazy from swarmpy.features.routes.adapter.acme import dns_records, self_check
+lazy from swarmpy.features.routes.adapter.acme.client import Session, open_session
 
 CALL_TIMEOUT = 180.0
 """Seconds for one step. Most DNS providers' clients set no timeout of their own."""
@@ -51,27 +49,19 @@ class AcmeClient:
 
     async def self_check(self, account: AcmeAccount, host: str) -> list[str]:
         """Request a test token through `host`, and return the addresses that did not answer."""
-        from swarmpy.features.routes.adapter.acme import self_check
-
         return await self_check.run(host, self._http_port, account.thumbprint)
 
     async def check_provider(self, provider: DnsProvider) -> None:
         """Ask Lexicon whether the provider can be loaded."""
-        from swarmpy.features.routes.adapter.acme import dns_records
-
-        await _in_thread(lambda: dns_records.check_installed(provider.provider))
+        await _in_thread(lambda: dns_records.check_installed(provider))
 
     async def set_record(self, provider: DnsProvider, host: str, value: str, *, present: bool) -> None:
         """Create or remove a TXT record. One at a time, because many providers rewrite the whole set."""
-        from swarmpy.features.routes.adapter.acme import dns_records
-
         async with self._dns_lock:
             await _in_thread(lambda: dns_records.set_record(provider, host, value, present=present))
 
     async def _call[T](self, account: AcmeAccount, step: Callable[[Session], T]) -> T:
         def run() -> T:
-            from swarmpy.features.routes.adapter.acme.client import open_session
-
             with open_session(account, self._account_urls) as session:
                 return step(session)
 

@@ -22,6 +22,7 @@ from josepy.errors import Error as JoseError
 from josepy.json_util import field
 from josepy.jwa import ES256
 from josepy.jwk import JWKEC
+from requests.adapters import HTTPAdapter
 
 from swarmpy import __version__, syscalls
 from swarmpy.features.routes.port.acme import AcmeError, ChallengeType, OrderStatus
@@ -57,19 +58,19 @@ class _Network(client.ClientNetwork):
         agent = f"swarmpy/{__version__}"
         super().__init__(JWKEC.load(key.encode()), alg=ES256, user_agent=agent, timeout=REQUEST_TIMEOUT)
         self.last: requests.Response | None = None
-        self._responses: list[requests.Response] = []
 
     def _send_request(self, method: str, url: str, *args: Any, **kwargs: Any) -> requests.Response:
         self.last = None
         self.last = super()._send_request(method, url, *args, **kwargs)
-        self._responses.append(self.last)
         return self.last
 
     def close(self) -> None:
         """Close the connections now. The session leaves them open while a response is referenced."""
-        for response in self._responses:
-            if pool := getattr(response.raw, "_pool", None):
-                pool.close()
+        for adapter in self.session.adapters.values():
+            assert isinstance(adapter, HTTPAdapter)
+            for manager in (adapter.poolmanager, *adapter.proxy_manager.values()):
+                for key in manager.pools.keys():  # noqa: SIM118  it cannot be iterated
+                    manager.pools[key].close()
         self.session.close()
 
 
