@@ -8,11 +8,11 @@ import ctypes
 import os
 import resource
 import signal
-import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from swarmpy.adapters.linux import priority
+from swarmpy.features.git.adapter.imports import finish_imports
 
 USER_ID = 65533
 """The sandbox's user and group ID. It is not `nobody`, whose host processes could read the files."""
@@ -74,9 +74,11 @@ def capacity() -> int:
 
 def enter(shared: Mapping[str, str]) -> None:
     """Continue as process 1 of new namespaces, with the system's programs and the read-only directories
-    `shared`, by their new path. All its descendants end with it, and it ends with the daemon.
+    `shared`, by their new path. All its descendants end with it, and it ends with the daemon. No module can
+    be imported afterwards.
     """
     _set(_SET_DEATH_SIGNAL, signal.SIGKILL)
+    finish_imports()
     os.umask(0o022)
     os.nice(max(0, 10 - os.nice(0)))
     priority.set_oom_score(os.getpid(), priority.KILLED_FIRST)
@@ -115,8 +117,7 @@ def disconnect() -> None:
 
 
 def narrow(directory: str) -> None:
-    """Make `directory` the root, and give up root's rights. No module can be imported afterwards."""
-    sys.meta_path.clear()
+    """Make `directory` the root, and give up root's rights."""
     os.environ.clear()
     os.chroot(directory)
     os.chdir("/")

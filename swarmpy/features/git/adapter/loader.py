@@ -6,7 +6,6 @@ import os
 import tarfile
 from collections.abc import Iterator
 from contextlib import suppress
-from importlib import import_module
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -31,7 +30,6 @@ from swarmpy.features.images.cli import dockerignore
 from swarmpy.features.stacks.cli import external
 from swarmpy.features.stacks.cli.request import describe_stack
 from swarmpy.model.grants import CHECKOUT
-from swarmpy.model.labels import cron
 
 DIRECTORY = CHECKOUT
 MAX_SECTIONS = 30
@@ -40,22 +38,11 @@ Contexts = list[tuple[str, list[dockerignore.Rule]]]
 """The directory of each section's context, and the rules of its `.dockerignore`."""
 EMPTY_FILE = "/empty.env"
 """Takes the place of the `.env` in the repository, as `--env-file` does for `stack deploy`."""
-_LAZY_IMPORTS = (
-    *("cronsim", "fractions", "ipaddress", "zoneinfo", "swarmpy.model.network.addressing"),
-    *("encodings.utf_8_sig", "encodings.ascii", "encodings.unicode_escape"),
-)
 _BAD_INPUT = (compose.ComposeError, CommandError, OSError, ValueError, RecursionError, MemoryError)
 _ONLY_COMMITTED = (
     ". Only committed files exist, and submodules are not checked out. For values that must not be "
     "committed, name the variables of --env-file under `environment`, in a service or a secret"
 )
-
-
-def import_everything() -> None:
-    """Import what the loader would import on first use, when it no longer can."""
-    for name in _LAZY_IMPORTS:
-        import_module(name)
-    cron.parse_timezone("Europe/Berlin")
 
 
 def load(options: LoadOptions) -> tuple[Project, Contexts]:

@@ -30,6 +30,7 @@ from swarmpy.features.git.adapter.remote import (
 from swarmpy.features.git.plan.remotes import Listing
 from swarmpy.features.git.port import LoadOptions, Project
 from swarmpy.model import decoding
+from swarmpy.model.labels import cron
 from swarmpy.model.objects import GitRepository
 
 _FILES = Path("/files")
@@ -98,7 +99,7 @@ def main() -> None:
     """Serve one request."""
     request = decoding.from_json(receive(), Request)
     zones = str(files("tzdata"))
-    loader.import_everything()
+    cron.parse_timezone("Europe/Berlin")  # imports the package that reads time zones
     jail.enter({f"{_FILES}{zones}": zones})
     write_credentials(request.repository)
     reply, contexts = _check_out(request.repository, request.commit, request.options)
