@@ -43,20 +43,12 @@ def main(argv: list[str]) -> int:
         return 130
 
 
-class _HelpFormatter(argparse.RawDescriptionHelpFormatter):
-    """Widens the help column to fit the longest subcommand, as Python 3.13 and later do."""
-
-    def __init__(self, prog: str) -> None:
-        super().__init__(prog)
-        self._action_max_length = len("    partition")
-
-
 def _build_parser() -> DockerStyleParser:
     parser = DockerStyleParser(
         prog="swarmpy lab",
         description="Run clusters on this host, for experiments and tests.",
         epilog=_EPILOG,
-        formatter_class=_HelpFormatter,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.set_defaults(verb=None)  # required, but checked later so that a bad flag is reported first
     subparsers = parser.add_subparsers(metavar="VERB")

@@ -1,9 +1,4 @@
-"""Task groups that never lose a cancellation, and cancelling a task until it has ended.
-
-Before Python 3.13, `asyncio.TaskGroup` drops a cancellation that coincides with an error, and raises only the
-error. That is common, since whatever ends a term or a session also closes its streams. A loop that retries
-after errors would then run for ever, and keep the next term from starting.
-"""
+"""Cancels a task until it has ended, and with it the tasks of its groups."""
 
 import asyncio
 import logging
@@ -19,19 +14,16 @@ RECANCEL_INTERVAL = 15.0
 _children: WeakKeyDictionary[asyncio.Task[Any], WeakSet[asyncio.Task[Any]]] = WeakKeyDictionary()
 
 
-class TaskGroup(asyncio.TaskGroup):  # noqa: TID251  the one place that corrects it
-    """A task group that raises CancelledError if its parent task is cancelled, whatever else has failed."""
-
-    _parent_cancel_requested: bool
+class TaskGroup(asyncio.TaskGroup):  # noqa: TID251  the one place that extends it
+    """A task group whose tasks `cancel_and_wait` can find."""
 
     async def __aenter__(self) -> Self:
         owner = asyncio.current_task()
         assert owner is not None
         self._owner = owner
-        self._earlier_cancellations = owner.cancelling()
         return await super().__aenter__()
 
-    def create_task[T](self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:  # type: ignore[override, unused-ignore]  # generators, before 3.12
+    def create_task[T](self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
         """Start a task in the group."""
         task = super().create_task(coro, **options)
         _children.setdefault(self._owner, WeakSet()).add(task)

@@ -11,7 +11,7 @@ from typing import Any
 
 from swarmpy.adapters.wire import codec
 from swarmpy.adapters.wire.settings import TransportSettings
-from swarmpy.adapters.wire.websocket import WebSocketProtocol, abort_transport
+from swarmpy.adapters.wire.websocket import WebSocketProtocol
 from swarmpy.ports import Body, Peer, RemoteError, TransportError
 
 
@@ -142,7 +142,7 @@ class WebSocketChannel:
     def abort(self, reason: str | RemoteError) -> None:
         """Close immediately, without the closing handshake."""
         self._mark_closed(reason)
-        abort_transport(self._frames.transport)
+        self._frames.transport.abort()
 
     async def reject(self, error: RemoteError) -> None:
         """Send `error` to the peer, then close."""

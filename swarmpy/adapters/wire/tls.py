@@ -17,7 +17,7 @@ from swarmpy.adapters.wire.errors import HttpServerLogger, dial_error
 from swarmpy.adapters.wire.listener import TlsListener
 from swarmpy.adapters.wire.server import RpcServer
 from swarmpy.adapters.wire.settings import TransportSettings
-from swarmpy.adapters.wire.websocket import WebSocketProtocol, abort_transport
+from swarmpy.adapters.wire.websocket import WebSocketProtocol
 from swarmpy.pki import authorization
 from swarmpy.pki.certs import NodeCertificate
 from swarmpy.pki.errors import CertificateError
@@ -174,7 +174,7 @@ class TlsTransport:
                 self._authenticator.authenticate(frames.transport)  # trust may have changed meanwhile
         except BaseException as error:
             if frames is not None:
-                abort_transport(frames.transport)
+                frames.transport.abort()
                 release()
             if isinstance(error, RemoteError | TransportError):
                 raise
@@ -206,7 +206,7 @@ class TlsTransport:
                 channel.abort(f"node {node_id} was disconnected")
         for transport in self._inbound_connections():
             if self._authenticator.node_id(transport) == node_id:
-                abort_transport(transport)
+                transport.abort()
 
     async def close_untrusted(self) -> None:
         """Close every connection whose peer's root CA is no longer trusted, and return when none is left."""
@@ -229,7 +229,7 @@ class TlsTransport:
                 if channel is not None:
                     channel.abort("the connection was closed because the root CA was rotated")
                 else:
-                    abort_transport(transport)
+                    transport.abort()
             await asyncio.sleep(_DRAIN_POLL_INTERVAL)
 
     def _drain_time(
@@ -267,7 +267,7 @@ class TlsTransport:
                 channel.abort(error)
         for transport in self._inbound_connections():
             if not self._authenticator.is_trusted(transport):
-                abort_transport(transport)
+                transport.abort()
 
     def _inbound_connections(self) -> list[asyncio.Transport]:
         """Return the open inbound connections."""
@@ -290,22 +290,22 @@ class TlsTransport:
             log.warning(
                 "connection limit reached, rejecting connection: limit=%d", self._settings.max_connections
             )
-            abort_transport(transport)
+            transport.abort()
             return
         try:
             if peer_certificate(transport):
                 self._admit_node(transport)
                 return
         except RemoteError:
-            abort_transport(transport)
+            transport.abort()
             return
         self._anonymous = {item: None for item in self._anonymous if not item.is_closing()}
         if len(self._anonymous) >= self._settings.max_anonymous and not self._evict_anonymous():
-            abort_transport(transport)
+            transport.abort()
             return
         self._anonymous[transport] = None
         loop = asyncio.get_running_loop()
-        loop.call_later(self._settings.anonymous_seconds, abort_transport, transport)
+        loop.call_later(self._settings.anonymous_seconds, transport.abort)
 
     def _admit_node(self, transport: asyncio.Transport) -> None:
         """Enforce the per-node connection limit, so that one node cannot starve the others."""
@@ -316,7 +316,7 @@ class TlsTransport:
         }
         count = countOf(self._node_connections.values(), node_id)
         if count >= limit:
-            abort_transport(transport)
+            transport.abort()
             return
         self._node_connections[transport] = node_id
         if count + 1 == limit:  # log once, not for every rejected connection
@@ -326,7 +326,7 @@ class TlsTransport:
         """Abort the oldest idle unauthenticated connection, so that idle ones cannot block a join."""
         for item in self._anonymous:
             if item not in self._server.busy_connections:
-                abort_transport(item)
+                item.abort()
                 del self._anonymous[item]
                 return True
         return False

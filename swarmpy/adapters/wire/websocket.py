@@ -22,15 +22,6 @@ _LAST_ACK_RECEIVED = struct.Struct("=56xI")
 """`tcpi_last_ack_recv` in linux/tcp.h."""
 
 
-def abort_transport(transport: asyncio.Transport) -> None:
-    """Abort a connection, tolerating one that is already closing.
-
-    On older Pythons (3.11.2, as in Debian 12), `abort` fails on a transport that was closed twice.
-    """
-    with suppress(AttributeError):
-        transport.abort()
-
-
 class WebSocketProtocol(asyncio.Protocol):
     """Sits between a connection and aiohttp's protocol. Messages are queued until `listen` is called.
 
@@ -129,7 +120,7 @@ class WebSocketProtocol(asyncio.Protocol):
         if not self._closing and not self._disconnected.is_set():
             self._closing = True
             self._timer.cancel()  # the close timer takes over, even if the caller is cancelled
-            self._timer = self._loop.call_later(seconds, abort_transport, self.transport)
+            self._timer = self._loop.call_later(seconds, self.transport.abort)
         await self._disconnected.wait()
 
     # ------------------------------------------------------------ asyncio.Protocol
@@ -196,7 +187,7 @@ class WebSocketProtocol(asyncio.Protocol):
 
     def _abort(self, reason: str) -> None:
         self._mark_closed(reason)
-        abort_transport(self.transport)  # a TLS shutdown would wait for the peer
+        self.transport.abort()  # a TLS shutdown would wait for the peer
 
     def _write_frame(self, kind: WSMsgType, data: bytes) -> None:
         """Write at once, so that a busy event loop does not delay Raft's messages.

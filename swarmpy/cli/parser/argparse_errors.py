@@ -31,6 +31,10 @@ def exit_code_for(message: str) -> int:
 class DockerStyleParser(argparse.ArgumentParser):
     """An ArgumentParser with Docker's exit codes, and suggestions for mistyped words."""
 
+    def __init__(self, **options: Any) -> None:
+        # argparse would suggest only choices, and in other words than the rest of the CLI.
+        super().__init__(suggest_on_error=False, **options)
+
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
         """Reject unknown arguments in the subcommand's own parser, which knows the flags to suggest."""
         parsed, unknown = super().parse_known_args(args, namespace)

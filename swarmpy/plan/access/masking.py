@@ -5,10 +5,11 @@ notifications are derived from stored objects, so they need no masking of their 
 """
 
 import json
-import posixpath
 import re
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
+from itertools import takewhile
+from operator import eq
 from typing import Any
 
 from msgspec.structs import replace
@@ -149,7 +150,8 @@ def _beginnings(text: str, secret: str) -> Iterator[tuple[int, int]]:
     """Yield where a shortened message has only the beginning of a secret."""
     end = 0
     while (start := text.find(secret[:MIN_SECRET_LENGTH], end)) >= 0:
-        end = start + len(posixpath.commonprefix([secret, text[start : start + len(secret)]]))
+        matches = map(eq, secret, text[start : start + len(secret)], strict=False)
+        end = start + sum(takewhile(bool, matches))
         if end - start >= LONG_PART or text.startswith(("...", "…"), end):
             yield start, end
 

@@ -105,7 +105,6 @@ class SimFuture[T](asyncio.Future[T]):
 def _new_task(
     loop: Any, coro: Any, context: Context | None = None, name: str | None = None, **_options: Any
 ) -> SimTask[Any]:
-    # Python 3.13.3 and later pass all create_task arguments to the factory. Earlier, the loop sets the name.
     return SimTask(coro, loop=loop, context=context, name=name)
 
 
@@ -212,7 +211,7 @@ class SimLoop(asyncio.BaseEventLoop):
             handle._run()
             if process is not None and self.after_callback is not None:
                 self.after_callback(process)
-        # Since Python 3.12, a failed task's traceback keeps this frame alive. If the frame kept the
+        # A failed task's traceback keeps this frame alive. If the frame kept the
         # task, that would never be finalized, which is when asyncio reports its exception.
         handle = None
         if self._steps_since_advance > LIVELOCK_LIMIT:

@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from asyncio import sslproto
 
 import pytest
 
@@ -208,14 +207,7 @@ async def test_sender_blocked_on_dead_peer_is_released(town: NodeFactory, relays
         await asyncio.wait_for(flood(), 3)
 
 
-async def test_abort_on_already_closed_connection(town: NodeFactory, monkeypatch) -> None:
-    """Emulates the `abort` of Python 3.11.2, which fails in this case."""
-
-    def abort(self) -> None:
-        self._closed = True
-        self._ssl_protocol._abort()
-
-    monkeypatch.setattr(sslproto._SSLProtocolTransport, "abort", abort)
+async def test_abort_on_already_closed_connection(town: NodeFactory) -> None:
     server = await town.server(settings=QUICK)
     server.on_channel("session", echo)
     channel = await town.transport("w1", "worker", settings=QUICK).open(address_of(server), "session", {})

@@ -183,19 +183,13 @@ def test_unhandled_errors_are_collected() -> None:
     assert "oops" in loop.unhandled_errors[0]
 
 
-def test_task_names_work_across_python_versions() -> None:
-    loop = SimLoop()
-
-    async def main() -> tuple[str, str]:
-        factory = loop.get_task_factory()
-        assert factory is not None
-        # Python 3.13.3 passes all create_task arguments to the factory.
-        newer = factory(loop, asyncio.sleep(0), name="newer", eager_start=False)  # type: ignore[call-arg]
+def test_a_task_keeps_its_name() -> None:
+    async def main() -> str:
         named = asyncio.create_task(asyncio.sleep(0), name="named")
-        await asyncio.gather(newer, named)
-        return newer.get_name(), named.get_name()  # type: ignore[attr-defined]
+        await named
+        return named.get_name()
 
-    assert loop.run(main()) == ("newer", "named")
+    assert SimLoop().run(main()) == "named"
 
 
 def test_tasks_hash_by_number() -> None:
