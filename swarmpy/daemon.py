@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import uvloop
 
@@ -128,9 +128,10 @@ from swarmpy.ports import (
     TransportError,
 )
 from swarmpy.streams import lateness
-
-if TYPE_CHECKING:
-    from swarmpy.features.wireguard.port import Tunnels
+lazy from swarmpy.adapters.raft.log import RaftLog
+lazy from swarmpy.features.history.adapter.logs import FileLogs
+lazy from swarmpy.features.wireguard.adapter.tunnels import WireGuardTunnels
+lazy from swarmpy.features.wireguard.port import Tunnels
 
 logger = logging.getLogger("swarmpy")
 
@@ -160,8 +161,6 @@ def make_balancer(option: str, disk: Disk) -> Balancer:
 @cache
 def make_tunnels() -> Tunnels:
     """Create the WireGuard adapter, which other nodes never import."""
-    from swarmpy.features.wireguard.adapter.tunnels import WireGuardTunnels
-
     return WireGuardTunnels()
 
 
@@ -253,8 +252,6 @@ class SystemDependencies:
         ]
 
     def _open_logs(self, proxies: HAProxyHost) -> KeptLogs:
-        from swarmpy.features.history.adapter.logs import FileLogs
-
         return FileLogs(self._state_dir / "history" / "logs", self.clock, lambda: proxies.current)
 
     def make_mounts(self, node_id: str) -> TmpfsMounts:
@@ -303,8 +300,6 @@ class SystemDependencies:
         on_empty_log: Callable[[], None],
     ) -> ReplicatedLog:
         """Create the Raft log under `raft/`."""
-        from swarmpy.adapters.raft.log import RaftLog
-
         journal, bulk = self._log_disks
         return RaftLog(
             member_id,

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from aiohttp import web
 
@@ -17,9 +16,8 @@ from swarmpy.model.objects import User
 from swarmpy.plan.access.roles import restricted
 from swarmpy.ports import Clock, ControlPlane, Entropy, LocalNode, Volumes
 from swarmpy.ports.audit import current_user
-
-if TYPE_CHECKING:
-    from swarmpy.plan.rules import RulesSource
+lazy from swarmpy.api.filtered_control import filtered
+lazy from swarmpy.plan.rules import RulesSource
 
 REQUEST_ID_HEADER = "X-Swarmpy-Request-Id"
 MAX_REQUEST_ID_LENGTH = 128
@@ -77,8 +75,6 @@ class ApiContext:
         """
         if (user := restricted_user()) is None:
             return self.unfiltered_control()
-        from swarmpy.api.filtered_control import filtered
-
         return filtered(self.unfiltered_control(), user)
 
     def unfiltered_control(self) -> ControlPlane:

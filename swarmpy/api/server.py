@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from aiohttp import web
 
@@ -29,9 +28,8 @@ from swarmpy.api.router import Handlers, Request, Route, Router
 from swarmpy.api.task_access.docker import RemoteContainers
 from swarmpy.plan.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode, Volumes
-
-if TYPE_CHECKING:
-    from swarmpy.plan.rules import RulesSource
+lazy from swarmpy.api import cluster_handlers
+lazy from swarmpy.plan.rules import RulesSource
 
 log = logging.getLogger("swarmpy.api")
 
@@ -190,8 +188,6 @@ class ApiServer:
         return self._wrapped([route for one in handlers for route in one.routes()])
 
     def _cluster_routes(self) -> list[Route]:
-        from swarmpy.api import cluster_handlers
-
         handlers = [factory(self._context) for factory in cluster_handlers.HANDLERS]
         return self._wrapped([route for one in handlers for route in one.routes()])
 

@@ -24,6 +24,9 @@ from swarmpy.cli.parser.definitions import (
 from swarmpy.cli.parser.suggestions import did_you_mean, suggest
 from swarmpy.client import contexts
 from swarmpy.model.text import TextError
+lazy from swarmpy import __version__
+lazy from swarmpy.cli.parser.completion import complete
+lazy from swarmpy.cli.parser.help_text import command_help, group_help, root_help
 
 EXIT_BAD_FLAG = 125
 EXIT_INTERRUPTED = 130
@@ -93,16 +96,12 @@ def _dispatch(argv: list[str]) -> int:
             EXIT_BAD_FLAG,
         ) from None
     if global_args.get_bool("version"):
-        from swarmpy import __version__
-
         print(f"swarmpy version {__version__}")
         return 0
     rest = global_args.args
     if rest and rest[0] == "help":
         rest = [*rest[1:], "--help"]
     if global_args.get_bool("help") or not rest or rest[0] in ("-h", "--help"):
-        from swarmpy.cli.parser.help_text import root_help
-
         print(root_help())
         return 0
     if global_args.has("context"):
@@ -116,8 +115,6 @@ def _dispatch_command(argv: list[str], host: str) -> int:
     name = argv[0]
     rest = argv[1:]
     if name == "__complete":
-        from swarmpy.cli.parser.completion import complete
-
         return complete(rest, host)
     if name in commands.TOP_LEVEL:
         return _run_command(commands.load_top_level(name), f"swarmpy {name}", rest, host)
@@ -134,8 +131,6 @@ def _dispatch_command(argv: list[str], host: str) -> int:
 def _run_group(group: CommandGroup, argv: list[str], host: str) -> int:
     path = f"swarmpy {group.name}"
     if not argv or argv[0] in ("-h", "--help"):
-        from swarmpy.cli.parser.help_text import group_help
-
         print(group_help(group))
         return 0
     if argv[0].startswith("-"):
@@ -170,8 +165,6 @@ def _run_command(command: Command, path: str, argv: list[str], host: str) -> int
     except ArgumentCountError as error:
         raise CommandError(f"swarmpy: {error}{usage}") from None
     if parsed.get_bool("help"):
-        from swarmpy.cli.parser.help_text import command_help
-
         print(command_help(command, path))
         return 0
     module, _, function = command.handler.partition(":")

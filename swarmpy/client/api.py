@@ -6,7 +6,7 @@ import socket
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import quote, urlencode
 
 from swarmpy.client import contexts
@@ -19,9 +19,9 @@ from swarmpy.client.errors import (
     rewrite_docker_commands,
 )
 from swarmpy.client.http1 import ProtocolError, Response, send_request
-
-if TYPE_CHECKING:
-    from swarmpy.client.tcp import Managers
+lazy from swarmpy.client.ssh.address import parse_address
+lazy from swarmpy.client.ssh.tunnel import connect
+lazy from swarmpy.client.tcp import Managers, managers_at, parse_addresses
 
 DEFAULT_HOST = "unix:///run/swarmpy/swarmpy.sock"
 REQUEST_TIMEOUT = 60.0
@@ -88,8 +88,6 @@ def socket_path(host: str) -> str:
 def check_host(host: str) -> None:
     """Raise CommandError if `host` is not a daemon's address."""
     if is_tcp(host):
-        from swarmpy.client.tcp import parse_addresses
-
         parse_addresses(host)
     else:
         Client(host)
@@ -118,14 +116,9 @@ class Client:
     def _connector(self) -> Callable[[float], socket.socket]:
         """Return a function that connects with a timeout. Raises CommandError for a bad address or token."""
         if is_tcp(self.host):
-            from swarmpy.client.tcp import managers_at
-
             self._managers = managers_at(self.host)
             return self._managers.connect
         if is_ssh(self.host):
-            from swarmpy.client.ssh.address import parse_address
-            from swarmpy.client.ssh.tunnel import connect
-
             return partial(connect, parse_address(self.host))
         return partial(_connect_unix, socket_path(self.host))
 

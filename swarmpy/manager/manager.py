@@ -52,6 +52,8 @@ from swarmpy.ports import (
 from swarmpy.ports.metrics import ManagerMetrics
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.task_group import TaskGroup, cancel_and_wait
+lazy from swarmpy.manager.canary import drive
+lazy from swarmpy.manager.update_judge import judge_updates
 
 logger = logging.getLogger(__name__)
 
@@ -422,13 +424,9 @@ class Manager:
 async def _drive_canaries(leader: LeaderContext) -> None:
     while True:
         await leader.wait_until(with_canaries)
-        from swarmpy.manager.canary import drive
-
         await drive(leader)
 
 
 async def _judge_updates(leader: LeaderContext) -> None:
     await leader.wait_until(lambda state: state.indexes["service", "judged"].get(""))
-    from swarmpy.manager.update_judge import judge_updates
-
     await judge_updates(leader)

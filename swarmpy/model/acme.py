@@ -2,6 +2,7 @@
 
 import re
 from urllib.parse import urlsplit
+lazy import ssl
 
 DEFAULT_DIRECTORY = "https://acme-v02.api.letsencrypt.org/directory"
 MAX_BUNDLE_BYTES = 64 * 1024
@@ -72,8 +73,6 @@ def _check_directory(text: str) -> None:
 
 def _check_bundle(text: str) -> None:
     """Raise ValueError unless `text` is PEM certificates that TLS can use as trust roots."""
-    import ssl
-
     if len(text) > MAX_BUNDLE_BYTES:
         raise ValueError(f"the ACME CA file exceeds {MAX_BUNDLE_BYTES} bytes: give only the server's root")
     if "PRIVATE KEY" in text:

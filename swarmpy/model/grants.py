@@ -6,6 +6,8 @@ import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+lazy from swarmpy.model.labels.routes import ANY_HOST, parse_route
+
 MAX_LENGTH = 300
 CHECKOUT = "/checkout"
 """Where the commit of every followed stack is loaded, and so where its relative paths lead."""
@@ -77,8 +79,6 @@ def _ports_cover(granted: str, needed: str) -> bool:
 
 
 def _address(text: str) -> str:
-    from swarmpy.model.labels.routes import ANY_HOST, parse_route
-
     if "," in text or "=" in text or text.partition("/")[0].strip() == ANY_HOST:
         raise ValueError("name one host, such as shop.example.com, example.com/shop or *.example.com")
     return parse_route(text).address

@@ -1,17 +1,17 @@
 """The interface through which a feature takes part in a node. The core knows features only by it."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from swarmpy.agent.parts import AgentContext, AgentPart
-    from swarmpy.api.context import ApiContext
-    from swarmpy.api.listeners import Backend, Listener
-    from swarmpy.api.router import Handlers
-    from swarmpy.manager.parts import ManagerContext, ManagerPart
-    from swarmpy.model.objects import Cluster, Node
-    from swarmpy.plan.rules import Rules
-    from swarmpy.ports import InitRequest
+lazy from swarmpy.agent.parts import AgentContext, AgentPart
+lazy from swarmpy.api.context import ApiContext
+lazy from swarmpy.api.listeners import Backend, Listener
+lazy from swarmpy.api.router import Handlers
+lazy from swarmpy.manager.parts import ManagerContext, ManagerPart
+lazy from swarmpy.model.objects import Cluster, Node
+lazy from swarmpy.plan.admission.admit import CORE
+lazy from swarmpy.plan.rules import Rules
+lazy from swarmpy.ports import InitRequest
 
 
 class Feature:
@@ -64,6 +64,4 @@ class Feature:
 
 def rules_of(features: Iterable[Feature | type[Feature]]) -> Rules:
     """Return the rules of a cluster with these features."""
-    from swarmpy.plan.admission.admit import CORE
-
     return CORE.extended(filter(None, (feature.rules() for feature in features)))

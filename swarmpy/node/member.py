@@ -7,7 +7,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from swarmpy.agent.agent import Agent
 from swarmpy.agent.backoff import Backoff
@@ -35,9 +35,7 @@ from swarmpy.ports import Body, ControlPlane, RaftError, RaftRole, ReplicatedLog
 from swarmpy.ports.metrics import NodeMetrics
 from swarmpy.state import serialization
 from swarmpy.state.cluster_state import ClusterState
-
-if TYPE_CHECKING:
-    from swarmpy.manager.manager import Manager
+lazy from swarmpy.manager.manager import Manager
 
 logger = logging.getLogger(__name__)
 
@@ -378,8 +376,6 @@ class ClusterMember:
         )
 
     async def _start_manager(self, *, bootstrap: bool, retry_in_background: bool = False) -> None:
-        from swarmpy.manager.manager import Manager
-
         store = Store()
         store.watch(self._on_state_change)
         member_id = self._raft_member.id

@@ -3,15 +3,26 @@
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from collections.abc import Generator
 
 from swarmpy.sim.fakes.environment import Violation
 from swarmpy.sim.scenarios.consensus import ConsensusScenario
-
-if TYPE_CHECKING:
-    from collections.abc import Generator
-
-    from swarmpy.sim.scenarios.outcome import Outcome
+lazy from swarmpy.sim.scenarios.backends import BackendScenario
+lazy from swarmpy.sim.scenarios.canaries import CanaryScenario
+lazy from swarmpy.sim.scenarios.checkpoints import CheckpointScenario
+lazy from swarmpy.sim.scenarios.cluster import ClusterScenario
+lazy from swarmpy.sim.scenarios.deployments import DeploymentScenario
+lazy from swarmpy.sim.scenarios.dns import DnsScenario
+lazy from swarmpy.sim.scenarios.git import GitScenario
+lazy from swarmpy.sim.scenarios.outcome import Outcome
+lazy from swarmpy.sim.scenarios.paths import PathScenario
+lazy from swarmpy.sim.scenarios.releases import ReleaseScenario
+lazy from swarmpy.sim.scenarios.repairs import run_repairs
+lazy from swarmpy.sim.scenarios.replication import ReplicationScenario
+lazy from swarmpy.sim.scenarios.slow_nodes import SlowNodeScenario
+lazy from swarmpy.sim.scenarios.traffic import TrafficScenario
+lazy from swarmpy.sim.scenarios.volumes import VolumeScenario
 
 SCENARIOS = (
     "cluster",
@@ -70,22 +81,16 @@ def run_seed(
     members = managers or (3, 3, 5, 3, 1, 5, 3)[seed % 7]
     with quiet_logs() as tracebacks:
         if scenario == "cluster":
-            from swarmpy.sim.scenarios.cluster import ClusterScenario
-
             worker_count = (2, 1, 0, 3, 2)[seed % 5] if workers is None else workers
             outcome = ClusterScenario(seed, managers=min(members, managers or 3), workers=worker_count,
                               duration=duration or 9.0, faults=faults, features=features,
                               sink=sink).run()  # fmt: skip
         elif scenario == "volumes":
-            from swarmpy.sim.scenarios.volumes import VolumeScenario
-
             outcome = VolumeScenario(
                 seed, managers=managers or (1, 3)[seed % 2], workers=2 if workers is None else workers,
                 duration=duration or 120.0, faults=faults, sink=sink,
             ).run()  # fmt: skip
         elif scenario == "replication":
-            from swarmpy.sim.scenarios.replication import ReplicationScenario
-
             outcome = ReplicationScenario(
                 seed,
                 managers=managers or (3, 3, 1)[seed % 3],
@@ -95,8 +100,6 @@ def run_seed(
                 sink=sink,
             ).run()
         elif scenario == "repairs":
-            from swarmpy.sim.scenarios.repairs import run_repairs
-
             managers = managers or (1, 3)[seed % 2]
             if workers is None:
                 workers = max(0, (3, 3, 3, 3, 4, 4)[seed % 6] - managers)
@@ -130,17 +133,6 @@ def first_violation(
 
 
 def _deployment_scenario(name: str) -> Callable[..., Any]:
-    from swarmpy.sim.scenarios.backends import BackendScenario
-    from swarmpy.sim.scenarios.canaries import CanaryScenario
-    from swarmpy.sim.scenarios.checkpoints import CheckpointScenario
-    from swarmpy.sim.scenarios.deployments import DeploymentScenario
-    from swarmpy.sim.scenarios.dns import DnsScenario
-    from swarmpy.sim.scenarios.git import GitScenario
-    from swarmpy.sim.scenarios.paths import PathScenario
-    from swarmpy.sim.scenarios.releases import ReleaseScenario
-    from swarmpy.sim.scenarios.slow_nodes import SlowNodeScenario
-    from swarmpy.sim.scenarios.traffic import TrafficScenario
-
     kinds = (
         ReleaseScenario,
         CanaryScenario,

@@ -13,6 +13,7 @@ from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream
 from swarmpy.streams.fan_out import ask_each
 from swarmpy.streams.volume_copy import find_volumes
+lazy from swarmpy.plan.access.view import Visibility
 
 TIMEOUT = 3.0
 """Seconds by which a node that does not answer may delay a deployment."""
@@ -56,8 +57,6 @@ def _visible(state: ClusterState, user: User | None, names: set[str]) -> set[str
     """Return the volumes that the user may know of. Admission refuses a deployer's mounts of the others."""
     if not names or (limited := restricted(user)) is None:
         return names
-    from swarmpy.plan.access.view import Visibility
-
     return set(filter(Visibility(state, limited).sees_volume, names))
 
 

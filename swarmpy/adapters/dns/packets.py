@@ -12,10 +12,11 @@ import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
 from importlib import import_module
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    import dns.name
+lazy import dns.exception
+lazy import dns.message
+lazy import dns.name
+lazy import dns.rdatatype
 
 A, PTR, SOA, AAAA, OPT, ANY = 1, 12, 6, 28, 41, 255
 NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED, BADVERS = 0, 1, 2, 3, 4, 5, 16
@@ -65,8 +66,6 @@ def decode(packet: bytes) -> Query | bytes | None:
 
     Responses are ignored, because replying to one could start a loop.
     """
-    import dns.exception
-
     if len(packet) < HEADER.size:
         return None
     _, flags, questions, answer_count, authorities, additional = HEADER.unpack_from(packet)
@@ -84,10 +83,6 @@ def decode(packet: bytes) -> Query | bytes | None:
 
 
 def _parse_query(packet: bytes, flags: int) -> Query:
-    import dns.message
-    import dns.name
-    import dns.rdatatype
-
     message = dns.message.from_wire(packet)
     rrset = message.question[0]
     qname = _encode_name(rrset.name)
@@ -159,8 +154,6 @@ def address_records(query: Query, addresses: Sequence[str], ttl: int) -> list[by
 
 def ptr_record(name: str, ttl: int) -> bytes:
     """Return a PTR record. Raise `DNSException` for an invalid name."""
-    import dns.name
-
     data = _encode_name(dns.name.from_text(name))
     return QNAME_POINTER + RECORD.pack(PTR, 1, ttl, len(data)) + data
 

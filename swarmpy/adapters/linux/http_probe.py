@@ -16,6 +16,7 @@ from typing import Protocol
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.model.route_probes import Answer, Probe
 from swarmpy.ports import NetworkError
+lazy from swarmpy.adapters.linux.h2c_probe import Http2Exchange
 
 MAX_BYTES = 256 * 1024
 """How much of a reply is read while looking for its status."""
@@ -98,13 +99,7 @@ def _accepting_any_certificate() -> ssl.SSLContext:
 
 
 async def _exchange(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, probe: Probe) -> Answer:
-    exchange: _Exchange
-    if probe.protocol == "h2c":
-        from swarmpy.adapters.linux.h2c_probe import Http2Exchange
-
-        exchange = Http2Exchange(probe)
-    else:
-        exchange = Http1Exchange(probe)
+    exchange: _Exchange = Http2Exchange(probe) if probe.protocol == "h2c" else Http1Exchange(probe)
     received = 0
     while received < MAX_BYTES:
         writer.write(exchange.data_to_send())

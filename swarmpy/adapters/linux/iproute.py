@@ -6,12 +6,11 @@ netlink.py.
 
 from collections.abc import Collection, Generator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+
+lazy import pyroute2  # costs 7 MiB and 0.1 s
+lazy from pyroute2 import IPRoute
 
 from swarmpy.adapters.linux.netlink import NetlinkError
-
-if TYPE_CHECKING:
-    from pyroute2 import IPRoute
 
 
 @contextmanager
@@ -22,8 +21,6 @@ def iproute(operation: str, *, ignore: Collection[int] = ()) -> Generator[IPRout
     rejected request ends the block. Unless its errno is in `ignore`, it raises our NetlinkError with the
     message "cannot `operation`". (pyroute2's exception of that name is not an OSError.)
     """
-    import pyroute2  # costs 7 MiB and 0.1 s, so it is loaded on first use
-
     try:
         with pyroute2.IPRoute() as ip:
             yield ip

@@ -16,6 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
+lazy import tarfile
 
 from swarmpy.adapters.docker.client import READ_TIMEOUT, DockerClient
 from swarmpy.adapters.volumes import copies, files, folders, marks, rsync, shipped
@@ -253,8 +254,6 @@ class EngineVolumes:
             await asyncio.to_thread(folders.link, root, below(link.path, mount["Destination"]), destination)
 
     async def _link_in_container(self, container_id: str, path: str, destination: str) -> None:
-        import tarfile
-
         entry = tarfile.TarInfo(path.lstrip("/"))
         entry.type = tarfile.SYMTYPE
         entry.linkname = destination

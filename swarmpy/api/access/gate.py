@@ -7,6 +7,7 @@ from swarmpy.api.errors import HttpError
 from swarmpy.api.router import Route
 from swarmpy.model.errors import PermissionDenied
 from swarmpy.ports.audit import current_caller, log_audit
+lazy from swarmpy.api.access.targets import authorize
 
 
 def with_permissions(context: ApiContext, route: Route) -> Handler:
@@ -15,8 +16,6 @@ def with_permissions(context: ApiContext, route: Route) -> Handler:
     async def authorized(request: web.Request) -> web.StreamResponse:
         if (user := restricted_user()) is None:
             return await route.handler(request)
-        from swarmpy.api.access.targets import authorize
-
         try:
             await authorize(context, request, route, user)
             response = await route.handler(request)

@@ -3,7 +3,7 @@
 import asyncio
 import socket
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from aiohttp import web
 
@@ -15,9 +15,8 @@ from swarmpy.model.streams.traffic import Versions
 from swarmpy.plan.access.roles import READ
 from swarmpy.ports import LocalNode, NodeView
 from swarmpy.ports.metrics import NodeMetrics
-
-if TYPE_CHECKING:
-    from swarmpy.plan.rules import RulesSource
+lazy from swarmpy.api.metrics.families import render, render_stacks
+lazy from swarmpy.plan.rules import RulesSource
 
 PATH = "/metrics"
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -55,8 +54,6 @@ def _render(
     rules: RulesSource,
     user: User | None,
 ) -> bytes:
-    from swarmpy.api.metrics.families import render, render_stacks
-
     if user is not None and user.stacks:
         return render_stacks(view, metrics, requests, rules, user)
     return render(view, metrics, requests, rules)

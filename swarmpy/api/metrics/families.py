@@ -10,7 +10,6 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from itertools import accumulate
-from typing import TYPE_CHECKING
 
 from cryptography import x509
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
@@ -29,9 +28,8 @@ from swarmpy.plan.cron import runs
 from swarmpy.ports import NodeView, RaftRole
 from swarmpy.ports.metrics import DURATION_BOUNDS, Durations, ManagerMetrics, NodeMetrics, ServiceMetrics
 from swarmpy.state.cluster_state import ClusterState
-
-if TYPE_CHECKING:
-    from swarmpy.plan.rules import RulesSource, Samples
+lazy from swarmpy.plan.access.view import Visibility
+lazy from swarmpy.plan.rules import RulesSource, Samples
 
 
 def render(
@@ -52,8 +50,6 @@ def render_stacks(
     user: User,
 ) -> bytes:
     """Return only the series whose labels name one of the user's services, or a host that they serve."""
-    from swarmpy.plan.access.view import Visibility
-
     manager = metrics.manager if metrics else None
     services = Visibility(manager.state, user).services if manager else []
     names = {service.name for service in services}

@@ -8,6 +8,7 @@ from swarmpy.api import render
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
 from swarmpy.api.router import Route
+lazy from swarmpy.api.doctor import report
 
 DEADLINE = 50.0
 """Seconds for a report. Its steps need at most half of that, and the CLI waits for 60."""
@@ -27,8 +28,6 @@ class DoctorApi:
 
     async def report(self, request: web.Request) -> web.Response:
         """Return the report. With ?without=NODE,NODE it is only about the loss of those nodes."""
-        from swarmpy.api.doctor import report
-
         without = [name for names in request.query.getall("without", []) for name in names.split(",")]
         waits: list[str] = []
 

@@ -36,6 +36,7 @@ from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from swarmpy.plan.volumes import checkpoints, conversions
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.api import propagation
 
 
 class _ProgressBody(msgspec.Struct, frozen=True, rename="pascal"):
@@ -64,8 +65,6 @@ class ProgressApi:
         found = [state.services[key] for key in dict.fromkeys(query.services) if key in state.services]
         now = max(self._context.clock.now(), state.at)
         if query.propagation is not None:
-            from swarmpy.api import propagation
-
             version = min(query.propagation, state.version) if query.propagation > 0 else state.version
             pending = await propagation.status(now, self._context.control(), state, found, version)
             return render.json_response({"services": [], "propagation": pending})

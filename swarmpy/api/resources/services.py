@@ -21,6 +21,8 @@ from swarmpy.plan.orchestrator.update_failures import failure_action
 from swarmpy.plan.releases import history
 from swarmpy.ports.audit import current_caller
 from swarmpy.streams import external_volumes, kept_data
+lazy from swarmpy.plan.access.admission import admit_step
+lazy from swarmpy.plan.admission import release_data
 
 _FILTERS = ("name", "id", "label", "mode", "runtime")
 _SpecCommand = CreateService | UpdateService
@@ -127,9 +129,6 @@ class ServicesApi:
 
     async def _after_snapshot(self, command: _SpecCommand) -> tuple[_SpecCommand, Sequence[str]]:
         """Wait for the snapshot before a release, and return the command to submit then, and warnings."""
-        from swarmpy.plan.access.admission import admit_step
-        from swarmpy.plan.admission import release_data
-
         control = self._context.unfiltered_control()
         before = await control.read_state()
         old = before.services.get(command.service) if isinstance(command, UpdateService) else None

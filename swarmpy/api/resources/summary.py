@@ -1,7 +1,6 @@
 """`/swarmpy/v1/summary`: the whole cluster as compact rows, optionally followed by their changes."""
 
 import asyncio
-from typing import TYPE_CHECKING
 
 import msgspec
 from aiohttp import web
@@ -13,9 +12,7 @@ from swarmpy.api.router import Route
 from swarmpy.model.errors import ClusterError
 from swarmpy.plan.access.roles import READ
 from swarmpy.ports import ControlPlane
-
-if TYPE_CHECKING:
-    from swarmpy.api.summary import Summary
+lazy from swarmpy.api.summary import TABLES, Summary
 
 HEARTBEAT_INTERVAL = 2.0
 """Seconds between messages while nothing changes. Each confirms that the cluster has a leader."""
@@ -40,8 +37,6 @@ class SummaryApi:
 
     async def summary(self, request: web.Request) -> web.StreamResponse:
         """Return all rows. With ?watch=true, go on to stream the changes while this node is a manager."""
-        from swarmpy.api.summary import TABLES, Summary
-
         watch = body.strict_flag(request, "watch")
         own = self._context.local.control
         control = self._context.control()

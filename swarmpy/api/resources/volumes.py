@@ -30,6 +30,7 @@ from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.kept_data import Kept
+lazy from swarmpy.plan.access.view import Visibility
 
 TAR = "application/x-tar"
 EVENTS = "application/x-ndjson"
@@ -149,12 +150,10 @@ class VolumesApi:
         listing = await catalog.list_nodes(control, nodes, name, sizes=sizes)
         replicated.add_copies(state, listing, nodes, name)
         if (user := restricted_user()) is not None and user.stacks:
-            from swarmpy.plan.access.view import Visibility
-
             seen = Visibility(await self._context.unfiltered_control().read_state(), user)
             listing.copies = [copy for copy in listing.copies if seen.sees_volume(copy.volume.name)]
         volumes = [_render(state, copy) for copy in listing.copies]
-        unreachable = [
+        unreachable: list[render.Json] = [
             _node(node) | {"error": error, "volumes": _out_of_reach(state, listing, node, name)}
             for node, error in listing.unreachable
         ]

@@ -10,6 +10,8 @@ from typing import Any
 
 from swarmpy.cli.format.human import escape_control, escape_message
 from swarmpy.client.errors import CommandError
+lazy from swarmpy.cli.format.template import Template
+lazy from swarmpy.gotemplate.values import go_json
 
 PADDING = 3
 MIN_COLUMN_WIDTH = 10
@@ -83,9 +85,6 @@ def print_list(
         for line in align_columns(lines):
             echo(line)
         return
-    from swarmpy.cli.format.template import Template
-    from swarmpy.gotemplate.values import go_json
-
     # Sort fields as Docker does and drop those that only the default table uses.
     rows = [{key: row[key] for key in sorted(row) if not key.startswith("_")} for row in rows]
     if format_ == "json":
@@ -133,8 +132,6 @@ def print_inspect(
         layout: dict[str, Any] = {"indent": 4} if not format_ else {"separators": (",", ":")}
         echo_verbatim(json.dumps(objects, ensure_ascii=False, **layout))
     else:
-        from swarmpy.cli.format.template import Template
-
         template = Template(format_)
         for item in objects:
             echo_verbatim(template.render(item))

@@ -9,6 +9,8 @@ from swarmpy.cli.parser import registry as commands
 from swarmpy.cli.parser.definitions import Command, CommandError, Flag, ParsedArgs
 from swarmpy.client import contexts
 from swarmpy.client.api import Client, is_ssh
+lazy from swarmpy.client.ssh.address import parse_address
+lazy from swarmpy.client.ssh.tunnel import tunnel_to
 
 BASH = r"""# swarmpy completion for bash: source <(swarmpy completion bash)
 _swarmpy() {
@@ -117,9 +119,6 @@ def _command_candidates(command: Command, words: list[str], last: str, host: str
 def _connect(host: str) -> Client:
     client = Client(host)
     if is_ssh(host):
-        from swarmpy.client.ssh.address import parse_address
-        from swarmpy.client.ssh.tunnel import tunnel_to
-
         tunnel_to(parse_address(client.host), prompts=False)  # a prompt would garble the command line
     return client
 

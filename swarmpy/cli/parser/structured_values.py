@@ -6,6 +6,7 @@ Each parser returns Docker API JSON objects, or raises ValueError with the docke
 import os
 import re
 from typing import Any
+lazy import csv
 
 from swarmpy.cli.parser.definitions import FlagType
 from swarmpy.cli.parser.values import parse_bool, parse_decimal
@@ -30,8 +31,6 @@ _MAX_DIGITS = 1000
 
 def _split_csv(text: str) -> list[str]:
     """Split a CSV line into fields. Commas inside quotes are kept."""
-    import csv
-
     try:
         return next(csv.reader([text]), [])
     except csv.Error as error:

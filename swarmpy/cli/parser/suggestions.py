@@ -1,6 +1,7 @@
 """Suggestions for mistyped commands, flags and choices."""
 
 from collections.abc import Iterable
+lazy from difflib import get_close_matches
 
 MIN_SIMILARITY = 0.7
 """The lowest difflib ratio that counts as a typo. Two swapped letters in a four-letter word score 0.75."""
@@ -13,8 +14,6 @@ def suggest(word: str, known: Iterable[str]) -> str:
     Names that `word` abbreviates come first, then the most similar name, then names that it contracts, as
     "mv" does "move". Case and leading dashes are ignored.
     """
-    from difflib import get_close_matches
-
     typed = word.lstrip("-").lower()
     names = {name.lstrip("-"): name for name in known}
     longer = sorted(name for name in names if len(typed) > 1 and name.startswith(typed))

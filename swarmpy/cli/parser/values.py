@@ -6,6 +6,8 @@ Durations are in nanoseconds, CPUs in nano-CPUs and memory in bytes.
 
 import os
 import re
+lazy import csv
+lazy import shlex
 
 from swarmpy.cli.parser.definitions import FlagType
 from swarmpy.model.syntax.durations import parse_duration
@@ -146,8 +148,6 @@ def parse_extra_host(text: str) -> str:
 
 def parse_command(text: str) -> list[str]:
     """Split a command line using shell quoting rules."""
-    import shlex
-
     try:
         return shlex.split(text)
     except ValueError:
@@ -164,8 +164,6 @@ def parse_filter(text: str) -> tuple[str, str]:
 
 def parse_csv(text: str) -> list[str]:
     """Split comma-separated values. Commas inside quotes are kept."""
-    import csv
-
     try:
         return next(csv.reader([text]), [])
     except csv.Error as error:

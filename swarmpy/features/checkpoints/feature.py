@@ -1,18 +1,19 @@
 """Connects checkpoints to a node."""
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from swarmpy.node.feature import Feature
-
-if TYPE_CHECKING:
-    from swarmpy.agent.parts import AgentContext, AgentPart
-    from swarmpy.api.context import ApiContext
-    from swarmpy.api.router import Handlers
-    from swarmpy.features.checkpoints.port import CheckpointPorts
-    from swarmpy.manager.leader_loop import LeaderContext
-    from swarmpy.manager.parts import ManagerContext, ManagerPart
-    from swarmpy.plan.rules import Rules
+lazy from swarmpy.agent.parts import AgentContext, AgentPart
+lazy from swarmpy.api.context import ApiContext
+lazy from swarmpy.api.router import Handlers
+lazy from swarmpy.features.checkpoints.agent.part import CheckpointPart
+lazy from swarmpy.features.checkpoints.api import CheckpointsApi
+lazy from swarmpy.features.checkpoints.leader import Driver
+lazy from swarmpy.features.checkpoints.plan import admission, problems
+lazy from swarmpy.features.checkpoints.port import CheckpointPorts
+lazy from swarmpy.manager.leader_loop import LeaderContext, LeaderLoop
+lazy from swarmpy.manager.parts import ManagerContext, ManagerPart
+lazy from swarmpy.plan.rules import Rules
 
 
 class Checkpoints(Feature):
@@ -24,9 +25,6 @@ class Checkpoints(Feature):
     @staticmethod
     def rules() -> Rules:
         """Return what updates have to do with checkpoints, and what is reported about them."""
-        from swarmpy.features.checkpoints.plan import admission, problems
-        from swarmpy.plan.rules import Rules
-
         return Rules(
             commands=admission.COMMANDS,
             amendments=(admission.amend,),
@@ -36,27 +34,18 @@ class Checkpoints(Feature):
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the leader's loop."""
-        from swarmpy.manager.leader_loop import LeaderLoop
-        from swarmpy.manager.parts import ManagerPart
-
         return ManagerPart(LeaderLoop("checkpoints", _drive))
 
     def agent_part(self, agent: AgentContext) -> AgentPart:
         """Return the part that makes this node's copies."""
-        from swarmpy.features.checkpoints.agent.part import CheckpointPart
-
         return CheckpointPart(agent, self._ports)
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handler of `service restore`."""
-        from swarmpy.features.checkpoints.api import CheckpointsApi
-
         return [CheckpointsApi(api)]
 
 
 async def _drive(leader: LeaderContext) -> None:
     with leader.watch(lambda _, new: bool(new.checkpoints.rows)) as watch:
         await watch.wait_until(lambda state: state.checkpoints.rows)
-    from swarmpy.features.checkpoints.leader import Driver
-
     await Driver(leader).run()

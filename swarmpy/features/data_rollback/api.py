@@ -3,7 +3,6 @@
 import shlex
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from aiohttp import web
 from msgspec.structs import replace
@@ -32,10 +31,11 @@ from swarmpy.plan.releases import data, history
 from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import repositories
 from swarmpy.state.cluster_state import ClusterState
-
-if TYPE_CHECKING:
-    from swarmpy.features.data_rollback.plan.choice import Choice
-    from swarmpy.features.snapshots.port.restic import Restic
+lazy from swarmpy.features.data_rollback.plan import choice
+lazy from swarmpy.features.data_rollback.plan.choice import Choice, preceding
+lazy from swarmpy.features.snapshots.api.volume_restores import restic_errors
+lazy from swarmpy.features.snapshots.port.restic import Restic
+lazy from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
 
 POLL_INTERVAL = 2.0
 
@@ -78,8 +78,6 @@ class DataRollbackApi:
 
     async def start(self, stack: str, params: Body, *, dry_run: bool) -> tuple[list[Step], render.Json]:
         """Return the steps and the other fields of the reply. Raises ClusterError or StackError."""
-        from swarmpy.features.data_rollback.plan import choice
-
         state = await self._after_uploads(stack)
         if require_cluster(state).snapshots is None and not params.no_snapshot:
             raise FailedPrecondition(f"the present data cannot be kept, because {NOT_CONFIGURED}")
@@ -124,10 +122,6 @@ class DataRollbackApi:
         return state
 
     async def _manifests(self, state: ClusterState, following: Release) -> list[Manifest]:
-        from swarmpy.features.data_rollback.plan.choice import preceding
-        from swarmpy.features.snapshots.api.volume_restores import restic_errors
-        from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
-
         restic = self._restic()
         found = []
         with restic_errors():

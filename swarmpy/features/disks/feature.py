@@ -1,19 +1,22 @@
 """Connects the care of disk space, and the detection of failed disks, to a node."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from swarmpy.node.feature import Feature
-
-if TYPE_CHECKING:
-    from swarmpy.agent.parts import AgentContext, AgentPart
-    from swarmpy.api.context import ApiContext
-    from swarmpy.api.router import Handlers
-    from swarmpy.features.disks.agent.monitor import DiskMonitor
-    from swarmpy.features.disks.port import DiskPorts, DiskTester
-    from swarmpy.features.images.port import BlobStore
-    from swarmpy.manager.parts import ManagerContext, ManagerPart
-    from swarmpy.plan.rules import Rules
+lazy from swarmpy.agent.parts import AgentContext, AgentPart
+lazy from swarmpy.api.context import ApiContext
+lazy from swarmpy.api.router import Handlers
+lazy from swarmpy.features.disks.agent.failures import FailureMonitor
+lazy from swarmpy.features.disks.agent.monitor import DiskMonitor
+lazy from swarmpy.features.disks.agent.part import DisksPart
+lazy from swarmpy.features.disks.api import DisksApi
+lazy from swarmpy.features.disks.leader import DiskKeeper
+lazy from swarmpy.features.disks.plan import admission, problems
+lazy from swarmpy.features.disks.port import DiskPorts, DiskTester
+lazy from swarmpy.features.images.port import BlobStore
+lazy from swarmpy.manager.leader_loop import LeaderLoop
+lazy from swarmpy.manager.parts import ManagerContext, ManagerPart
+lazy from swarmpy.plan.rules import Rules
 
 
 class Disks(Feature):
@@ -27,9 +30,6 @@ class Disks(Feature):
     @staticmethod
     def rules() -> Rules:
         """Return the expiry of pushed images, and the problems and risks of disks."""
-        from swarmpy.features.disks.plan import admission, problems
-        from swarmpy.plan.rules import Rules
-
         return Rules(
             commands=admission.COMMANDS,
             problems=(problems.disk_problems,),
@@ -38,18 +38,12 @@ class Disks(Feature):
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart | None:
         """Return the leader's cleanup."""
-        from swarmpy.features.disks.leader import DiskKeeper
-        from swarmpy.manager.leader_loop import LeaderLoop
-        from swarmpy.manager.parts import ManagerPart
-
         if (blobs := self._blobs) is None:
             return None
         return ManagerPart(LeaderLoop("disks", lambda leader: DiskKeeper(leader, blobs).run()))
 
     def agent_part(self, agent: AgentContext) -> AgentPart | None:
         """Return what watches and frees the node's disks."""
-        from swarmpy.features.disks.agent.part import DisksPart
-
         if self._ports is None:
             return None
         part = DisksPart(agent, self._ports)
@@ -58,8 +52,6 @@ class Disks(Feature):
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers for usage, pruning and builds."""
-        from swarmpy.features.disks.api import DisksApi
-
         return [DisksApi(api, self._blobs, self.record_build)]
 
     async def record_build(self, seconds: float, tags: Sequence[str], steps: Sequence[str] | None) -> None:
@@ -76,6 +68,4 @@ class DiskFailures(Feature):
 
     def agent_part(self, agent: AgentContext) -> AgentPart:
         """Return what probes the node's disks."""
-        from swarmpy.features.disks.agent.failures import FailureMonitor
-
         return FailureMonitor(self._tester, agent.health, agent.state)

@@ -2,23 +2,27 @@
 
 from collections.abc import Callable, Sequence
 from functools import cache, partial
-from typing import TYPE_CHECKING
 
 from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.model.calls import Empty
 from swarmpy.model.streams.builds import BUILD, CHECK_BUILDKIT, BuildKitStatus
 from swarmpy.node.feature import Feature
 from swarmpy.streams.calls import Handler, answer, handle
-
-if TYPE_CHECKING:
-    from swarmpy.api.context import ApiContext
-    from swarmpy.api.router import Handlers
-    from swarmpy.features.git.port import GitPorts
-    from swarmpy.features.images.port import ImagePorts
-    from swarmpy.manager.leader_loop import LeaderContext
-    from swarmpy.manager.parts import ManagerContext, ManagerPart
-    from swarmpy.plan.rules import Rules
-    from swarmpy.ports import Channel
+lazy from swarmpy.api.context import ApiContext
+lazy from swarmpy.api.router import Handlers
+lazy from swarmpy.features.git.agent import BuildStream, check_buildkit
+lazy from swarmpy.features.git.api.env import EnvApi
+lazy from swarmpy.features.git.api.follows import FollowsApi
+lazy from swarmpy.features.git.leader.deployment import Site
+lazy from swarmpy.features.git.leader.follower import Follower
+lazy from swarmpy.features.git.plan import admission, manual, shared_paths, status, variables
+lazy from swarmpy.features.git.port import GitPorts
+lazy from swarmpy.features.images.port import ImagePorts
+lazy from swarmpy.manager.leader_loop import LeaderContext, LeaderLoop
+lazy from swarmpy.manager.parts import ManagerContext, ManagerPart
+lazy from swarmpy.plan.access.admission import admit_step
+lazy from swarmpy.plan.rules import Rules
+lazy from swarmpy.ports import Channel
 
 
 class Git(Feature):
@@ -33,9 +37,6 @@ class Git(Feature):
     @staticmethod
     def rules() -> Rules:
         """Return the commands of followed stacks, their problems, and their lines in `explain`."""
-        from swarmpy.features.git.plan import admission, manual, shared_paths, status, variables
-        from swarmpy.plan.rules import Rules
-
         return Rules(
             commands=admission.COMMANDS,
             recorders=(manual.with_warning,),
@@ -49,18 +50,11 @@ class Git(Feature):
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the loop that polls and deploys."""
-        from swarmpy.manager.leader_loop import LeaderLoop
-        from swarmpy.manager.parts import ManagerPart
-
         self._is_manager = True
         return ManagerPart(LeaderLoop("follows", partial(self._follow, manager)))
 
     async def _follow(self, manager: ManagerContext, leader: LeaderContext) -> None:
         await leader.wait_until(lambda state: state.follows.rows)
-        from swarmpy.features.git.leader.deployment import Site
-        from swarmpy.features.git.leader.follower import Follower
-        from swarmpy.plan.access.admission import admit_step
-
         admit = partial(admit_step, manager.rules)
         store = self._images.store if self._images else None
         await Follower(Site(leader, manager.node_id, admit, self._ports(), store)).run()
@@ -73,22 +67,15 @@ class Git(Feature):
         return _Builds([handle(BUILD, build), answer(CHECK_BUILDKIT, self._check_buildkit)])
 
     async def _check_buildkit(self, _request: Empty) -> BuildKitStatus:
-        from swarmpy.features.git.agent import check_buildkit
-
         return await check_buildkit(self._ports())
 
     async def _build(self, agent: AgentContext, channel: Channel, _request: Empty) -> None:
-        from swarmpy.features.git.agent import BuildStream
-
         assert self._images is not None
         stream = BuildStream(self._ports(), self._images, channel, agent.state)
         await stream.serve(None if self._is_manager else self._exported)
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers for followed stacks."""
-        from swarmpy.features.git.api.env import EnvApi
-        from swarmpy.features.git.api.follows import FollowsApi
-
         return [FollowsApi(api, self._ports), EnvApi(api, self._ports)]
 
 

@@ -2,21 +2,26 @@
 
 from collections.abc import Callable, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from swarmpy.node.feature import Feature
-
-if TYPE_CHECKING:
-    from swarmpy.agent.parts import AgentContext, AgentPart
-    from swarmpy.api.context import ApiContext
-    from swarmpy.api.router import Handlers
-    from swarmpy.features.history.agent.logs import LogRecorder
-    from swarmpy.features.history.port.logs import KeptLogs
-    from swarmpy.features.history.port.records import RecordStore
-    from swarmpy.features.history.port.usage import KernelUsage
-    from swarmpy.manager.parts import ManagerContext, ManagerPart
-    from swarmpy.model.streams.kept_logs import Holding
-    from swarmpy.plan.rules import Rules
+lazy from swarmpy.agent.parts import AgentContext, AgentPart
+lazy from swarmpy.api.context import ApiContext
+lazy from swarmpy.api.router import Handlers
+lazy from swarmpy.features.history.agent.logs import LogRecorder
+lazy from swarmpy.features.history.agent.sampler import Sampler
+lazy from swarmpy.features.history.api.figures import FiguresApi
+lazy from swarmpy.features.history.api.log_loss import LogLossApi
+lazy from swarmpy.features.history.api.logs import KeptLogsApi
+lazy from swarmpy.features.history.api.timeline import TimelineApi
+lazy from swarmpy.features.history.manager.logs import LogCopies
+lazy from swarmpy.features.history.manager.recorder import Recorder
+lazy from swarmpy.features.history.plan import actions, admission
+lazy from swarmpy.features.history.port.logs import KeptLogs
+lazy from swarmpy.features.history.port.records import RecordStore
+lazy from swarmpy.features.history.port.usage import KernelUsage
+lazy from swarmpy.manager.parts import ManagerContext, ManagerPart
+lazy from swarmpy.model.streams.kept_logs import Holding
+lazy from swarmpy.plan.rules import Rules
 
 
 class History(Feature):
@@ -36,29 +41,19 @@ class History(Feature):
     @staticmethod
     def rules() -> Rules:
         """Return the admission of purges, and the record of actions on data."""
-        from swarmpy.features.history.plan import actions, admission
-        from swarmpy.plan.rules import Rules
-
         return Rules(commands=admission.COMMANDS, amendments=(admission.amend,), recorders=(actions.record,))
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart | None:
         """Return the part that stores copies and sends the settings."""
-        from swarmpy.features.history.manager.logs import LogCopies
-
         return LogCopies(manager, self._logs) if self._logs else None
 
     def agent_part(self, agent: AgentContext) -> AgentPart | None:
         """Return the part that records the node's logs."""
-        from swarmpy.features.history.agent.logs import LogRecorder
-
         self._recorder = LogRecorder(agent, self._logs) if self._logs else None
         return self._recorder
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers that search and purge logs, and that say which depend on a node."""
-        from swarmpy.features.history.api.log_loss import LogLossApi
-        from swarmpy.features.history.api.logs import KeptLogsApi
-
         return [KeptLogsApi(api), LogLossApi(api, self._own_holdings)]
 
     async def _own_holdings(self) -> list[Holding]:
@@ -74,19 +69,12 @@ class Charts(Feature):
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the part that records events and, on the leader, collects the figures."""
-        from swarmpy.features.history.manager.recorder import Recorder
-
         return Recorder(manager, self._store)
 
     def agent_part(self, agent: AgentContext) -> AgentPart:
         """Return the part that samples the node."""
-        from swarmpy.features.history.agent.sampler import Sampler
-
         return Sampler(agent, self._store, self._kernel)
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers for the figures and the timeline."""
-        from swarmpy.features.history.api.figures import FiguresApi
-        from swarmpy.features.history.api.timeline import TimelineApi
-
         return [FiguresApi(api, self._store), TimelineApi(api, self._store)]

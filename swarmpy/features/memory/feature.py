@@ -1,13 +1,11 @@
 """Connects the memory guard to a node."""
 
-from typing import TYPE_CHECKING
-
 from swarmpy.node.feature import Feature
-
-if TYPE_CHECKING:
-    from swarmpy.agent.parts import AgentContext, AgentPart
-    from swarmpy.features.memory.port import HostMemory
-    from swarmpy.plan.rules import Rules
+lazy from swarmpy.agent.parts import AgentContext, AgentPart
+lazy from swarmpy.features.memory.agent import MemoryGuard
+lazy from swarmpy.features.memory.plan import problems
+lazy from swarmpy.features.memory.port import HostMemory
+lazy from swarmpy.plan.rules import Rules
 
 
 class Memory(Feature):
@@ -19,15 +17,10 @@ class Memory(Feature):
     @staticmethod
     def rules() -> Rules:
         """Return the problem of a kill."""
-        from swarmpy.features.memory.plan import problems
-        from swarmpy.plan.rules import Rules
-
         return Rules(problems=(problems.kill_problems,))
 
     def agent_part(self, agent: AgentContext) -> AgentPart | None:
         """Return the guard, unless the node shares a machine's memory with others, as a lab's nodes do."""
-        from swarmpy.features.memory.agent import MemoryGuard
-
         if self._host is None or self._host.is_shared():
             return None
         return MemoryGuard(agent, self._host)

@@ -13,6 +13,7 @@ from swarmpy.features.notifications.port import Messenger, NotificationError
 from swarmpy.model.commands import AddReceiver, RemoveReceiver
 from swarmpy.model.kinds import RECEIVER
 from swarmpy.model.objects import Receiver
+lazy from swarmpy.features.notifications.plan.messages import trial
 
 MAX_URL_LENGTH = 4096
 
@@ -68,8 +69,6 @@ class NotificationsApi:
 
     async def test(self, request: web.Request) -> web.Response:
         """Send a message from this manager, and wait for the receiver's answer."""
-        from swarmpy.features.notifications.plan.messages import trial
-
         state = await self._context.control().read_state()
         receiver = find(RECEIVER, state, request.match_info["id"])
         node = state.nodes.get(self._context.local.view().node_id)

@@ -8,6 +8,7 @@ import signal
 from contextlib import suppress
 from functools import partial
 from socket import socket
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -85,7 +86,7 @@ class OneOffsApi:
             state = await context.control().read_state()
             name, slot = _split(state, options.service)
             service = references.service(state, name)
-            fields = msgspec.structs.asdict(options) | {"service": service.id, "slot": slot}
+            fields: dict[str, Any] = msgspec.structs.asdict(options) | {"service": service.id, "slot": slot}
             command = CreateOneOff(id=context.new_id(), request_id=context.request_id(request), **fields)
             await self._authorize(build_task(state.at, state, command))
             result = await context.submit(command)

@@ -1,17 +1,19 @@
 """Connects one-off commands to a node."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from swarmpy.node.feature import Feature
-
-if TYPE_CHECKING:
-    from swarmpy.agent.parts import AgentContext, AgentPart
-    from swarmpy.api.context import ApiContext
-    from swarmpy.api.router import Handlers
-    from swarmpy.features.oneoff.port import Consoles
-    from swarmpy.manager.parts import ManagerContext, ManagerPart
-    from swarmpy.plan.rules import Rules
+lazy from swarmpy.agent.parts import AgentContext, AgentPart
+lazy from swarmpy.api.context import ApiContext
+lazy from swarmpy.api.router import Handlers
+lazy from swarmpy.features.oneoff.agent import Attachments
+lazy from swarmpy.features.oneoff.api import OneOffsApi
+lazy from swarmpy.features.oneoff.leader import clean_up
+lazy from swarmpy.features.oneoff.plan.admission import COMMANDS
+lazy from swarmpy.features.oneoff.port import Consoles
+lazy from swarmpy.manager.leader_loop import LeaderLoop
+lazy from swarmpy.manager.parts import ManagerContext, ManagerPart
+lazy from swarmpy.plan.rules import Rules
 
 
 class OneOffs(Feature):
@@ -23,27 +25,16 @@ class OneOffs(Feature):
     @staticmethod
     def rules() -> Rules:
         """Return the commands on one-off tasks."""
-        from swarmpy.features.oneoff.plan.admission import COMMANDS
-        from swarmpy.plan.rules import Rules
-
         return Rules(commands=COMMANDS)
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the loop that cleans up after commands."""
-        from swarmpy.features.oneoff.leader import clean_up
-        from swarmpy.manager.leader_loop import LeaderLoop
-        from swarmpy.manager.parts import ManagerPart
-
         return ManagerPart(LeaderLoop("one-offs", clean_up))
 
     def agent_part(self, agent: AgentContext) -> AgentPart:
         """Return the part that attaches clients to containers."""
-        from swarmpy.features.oneoff.agent import Attachments
-
         return Attachments(agent.state, self._consoles)
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers that `swarmpy run` uses."""
-        from swarmpy.features.oneoff.api import OneOffsApi
-
         return [OneOffsApi(api)]

@@ -1,19 +1,22 @@
 """Connects replicated volumes to a node."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from swarmpy.node.feature import Feature
-
-if TYPE_CHECKING:
-    from swarmpy.agent.parts import AgentContext, AgentPart
-    from swarmpy.api.context import ApiContext
-    from swarmpy.api.router import Handlers
-    from swarmpy.features.replication.port import ReplicaHost
-    from swarmpy.manager.leader_loop import LeaderContext
-    from swarmpy.manager.parts import ManagerContext, ManagerPart
-    from swarmpy.plan.rules import Rules
-    from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.agent.parts import AgentContext, AgentPart
+lazy from swarmpy.api.context import ApiContext
+lazy from swarmpy.api.router import Handlers
+lazy from swarmpy.features.replication.agent.part import ReplicationPart
+lazy from swarmpy.features.replication.api import ReplicationApi
+lazy from swarmpy.features.replication.leader.arbiter import Arbiter
+lazy from swarmpy.features.replication.plan import admission, metrics, problems
+lazy from swarmpy.features.replication.port import ReplicaHost
+lazy from swarmpy.manager.leader_loop import LeaderContext, LeaderLoop
+lazy from swarmpy.manager.parts import ManagerContext, ManagerPart
+lazy from swarmpy.model.labels.replication import LABEL
+lazy from swarmpy.plan.rules import Rules
+lazy from swarmpy.plan.volumes.replica_notes import service_notes
+lazy from swarmpy.state.cluster_state import ClusterState
 
 
 class Replication(Feature):
@@ -25,10 +28,6 @@ class Replication(Feature):
     @staticmethod
     def rules() -> Rules:
         """Return the commands on replicated volumes, and what is reported about them."""
-        from swarmpy.features.replication.plan import admission, metrics, problems
-        from swarmpy.plan.rules import Rules
-        from swarmpy.plan.volumes.replica_notes import service_notes
-
         return Rules(
             commands=admission.COMMANDS,
             problems=(problems.volume_problems,),
@@ -39,29 +38,20 @@ class Replication(Feature):
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the leader's loop."""
-        from swarmpy.manager.leader_loop import LeaderLoop
-        from swarmpy.manager.parts import ManagerPart
-
         return ManagerPart(LeaderLoop("replicas", _arbitrate))
 
     def agent_part(self, agent: AgentContext) -> AgentPart | None:
         """Return the part that looks after this node's copies."""
-        from swarmpy.features.replication.agent.part import ReplicationPart
-
         return ReplicationPart(agent, self._host) if self._host else None
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers that convert and resize volumes."""
-        from swarmpy.features.replication.api import ReplicationApi
-
         return [ReplicationApi(api)]
 
 
 async def _arbitrate(leader: LeaderContext) -> None:
     with leader.watch(_may_begin) as watch:
         await watch.wait_until(_is_used)
-    from swarmpy.features.replication.leader.arbiter import Arbiter
-
     await Arbiter(leader).run()
 
 
@@ -70,8 +60,6 @@ def _may_begin(old: ClusterState, new: ClusterState) -> bool:
 
 
 def _is_used(state: ClusterState) -> bool:
-    from swarmpy.model.labels.replication import LABEL
-
     holders = (node.description.replication for node in state.nodes.rows.values())
     return (
         bool(state.replicated_volumes.rows)

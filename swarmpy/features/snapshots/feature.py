@@ -2,20 +2,33 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from swarmpy.node.feature import Feature
-
-if TYPE_CHECKING:
-    from swarmpy.agent.parts import AgentContext, AgentPart
-    from swarmpy.api.context import ApiContext
-    from swarmpy.api.router import Handlers
-    from swarmpy.features.images.port import BlobStore
-    from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
-    from swarmpy.features.snapshots.port.restic import Restic
-    from swarmpy.features.snapshots.port.store import StoredFiles
-    from swarmpy.manager.parts import ManagerContext, ManagerPart
-    from swarmpy.plan.rules import Rules
+lazy from swarmpy.agent.parts import AgentContext, AgentPart
+lazy from swarmpy.api.context import ApiContext
+lazy from swarmpy.api.router import Handlers
+lazy from swarmpy.features.images.port import BlobStore
+lazy from swarmpy.features.snapshots.agent.handlers import SnapshotHandlers
+lazy from swarmpy.features.snapshots.api.handlers import SnapshotsApi
+lazy from swarmpy.features.snapshots.api.restores import RestoresApi
+lazy from swarmpy.features.snapshots.api.volume_field import SNAPSHOT
+lazy from swarmpy.features.snapshots.leader.watch import keep_store, restore_volumes, take_snapshots
+lazy from swarmpy.features.snapshots.plan import (
+    admission,
+    metrics,
+    notes,
+    problems,
+    restore_admission,
+    restore_problems,
+    risks,
+    store_problems,
+)
+lazy from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
+lazy from swarmpy.features.snapshots.port.restic import Restic
+lazy from swarmpy.features.snapshots.port.store import StoredFiles
+lazy from swarmpy.manager.leader_loop import LeaderLoop
+lazy from swarmpy.manager.parts import ManagerContext, ManagerPart
+lazy from swarmpy.plan.rules import Rules
 
 
 class Snapshots(Feature):
@@ -39,19 +52,6 @@ class Snapshots(Feature):
     @staticmethod
     def rules() -> Rules:
         """Return the commands on snapshots and restores, and what is reported about them."""
-        from swarmpy.features.snapshots.api.volume_field import SNAPSHOT
-        from swarmpy.features.snapshots.plan import (
-            admission,
-            metrics,
-            notes,
-            problems,
-            restore_admission,
-            restore_problems,
-            risks,
-            store_problems,
-        )
-        from swarmpy.plan.rules import Rules
-
         return Rules(
             commands=(*admission.COMMANDS, *restore_admission.COMMANDS),
             problems=(
@@ -71,10 +71,6 @@ class Snapshots(Feature):
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the leader's loops that restore volumes and take snapshots."""
-        from swarmpy.features.snapshots.leader.watch import keep_store, restore_volumes, take_snapshots
-        from swarmpy.manager.leader_loop import LeaderLoop
-        from swarmpy.manager.parts import ManagerPart
-
         return ManagerPart(
             LeaderLoop("volume-restorer", partial(restore_volumes, restic=self._restic)),
             LeaderLoop("snapshot-store", keep_store),
@@ -83,14 +79,10 @@ class Snapshots(Feature):
 
     def agent_part(self, agent: AgentContext) -> AgentPart:
         """Return the part that saves and restores this node's volumes."""
-        from swarmpy.features.snapshots.agent.handlers import SnapshotHandlers
-
         return SnapshotHandlers(agent, self._live_volumes, self._restic, self._files)
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers for snapshots and restores."""
-        from swarmpy.features.snapshots.api.handlers import SnapshotsApi
-        from swarmpy.features.snapshots.api.restores import RestoresApi
 
         def restic() -> Restic:
             return self._restic().in_cluster(api.control)

@@ -19,6 +19,7 @@ from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.releases import history
 from swarmpy.ports import LogQuery, TaskLogFrame
 from swarmpy.streams.task_group import TaskGroup
+lazy from swarmpy.features.stacks.plan.route_check.judge import ReleaseJudge
 
 logger = logging.getLogger(__name__)
 
@@ -60,8 +61,6 @@ class ReleaseDriver:
 
     async def _judge_routes(self, key: str) -> None:
         """Sample the routes of a release's stack until it has a verdict."""
-        from swarmpy.features.stacks.plan.route_check.judge import ReleaseJudge
-
         leader = self._leader
         judge = ReleaseJudge()
         while (release := leader.state.releases.get(key)) and release.awaits_verdict:

@@ -1,16 +1,14 @@
 """Connects the overview to a node."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from swarmpy.node.feature import Feature
-
-if TYPE_CHECKING:
-    from swarmpy.api.context import ApiContext
-    from swarmpy.api.router import Handlers
-    from swarmpy.features.history.port.records import RecordStore
-    from swarmpy.manager.parts import ManagerContext
-    from swarmpy.ports import RpcTransport
+lazy from swarmpy.api.context import ApiContext
+lazy from swarmpy.api.router import Handlers
+lazy from swarmpy.features.history.port.records import RecordStore
+lazy from swarmpy.features.status.api.handlers import OverviewApi
+lazy from swarmpy.manager.parts import ManagerContext
+lazy from swarmpy.ports import RpcTransport
 
 
 class Overview(Feature):
@@ -26,6 +24,4 @@ class Overview(Feature):
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handler of the overview."""
-        from swarmpy.features.status.api.handlers import OverviewApi
-
         return [OverviewApi(api, self._records, lambda: self._transport)]

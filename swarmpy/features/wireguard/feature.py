@@ -2,23 +2,27 @@
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from swarmpy.model.codec import decode_lenient
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.network import tunnels
 from swarmpy.node.feature import Feature
 from swarmpy.ports import NetworkError
-
-if TYPE_CHECKING:
-    from swarmpy.agent.parts import AgentContext, AgentPart
-    from swarmpy.api.context import ApiContext
-    from swarmpy.api.router import Handlers
-    from swarmpy.features.wireguard.port import Tunnels
-    from swarmpy.manager.parts import ManagerContext, ManagerPart
-    from swarmpy.model.objects import Cluster, Node
-    from swarmpy.plan.rules import Rules
-    from swarmpy.ports import InitRequest
+lazy from swarmpy.agent.parts import AgentContext, AgentPart
+lazy from swarmpy.api.context import ApiContext
+lazy from swarmpy.api.router import Handlers
+lazy from swarmpy.features.wireguard.agent.supervisor import TunnelSupervisor
+lazy from swarmpy.features.wireguard.api.peers import PeersApi
+lazy from swarmpy.features.wireguard.api.underlay import UnderlayApi
+lazy from swarmpy.features.wireguard.leader.feed import TunnelFeed
+lazy from swarmpy.features.wireguard.plan import commands, problems
+lazy from swarmpy.features.wireguard.plan.admission import for_new_cluster
+lazy from swarmpy.features.wireguard.port import Tunnels
+lazy from swarmpy.manager.parts import ManagerContext, ManagerPart
+lazy from swarmpy.model.objects import Cluster, Node
+lazy from swarmpy.plan.rules import Rules
+lazy from swarmpy.ports import InitRequest
 
 logger = logging.getLogger(__name__)
 _USE_PLAIN = ". With --underlay plain it needs none, but traffic between nodes is then not encrypted"
@@ -37,9 +41,6 @@ class WireGuard(Feature):
     @staticmethod
     def rules() -> Rules:
         """Return the commands on the underlay, and the problem of a tunnel that does not work."""
-        from swarmpy.features.wireguard.plan import commands, problems
-        from swarmpy.plan.rules import Rules
-
         return Rules(
             commands=commands.COMMANDS,
             amendments=(commands.amend,),
@@ -49,27 +50,18 @@ class WireGuard(Feature):
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the part that configures the nodes' tunnels and follows their reports."""
-        from swarmpy.features.wireguard.leader.feed import TunnelFeed
-
         return TunnelFeed(manager)
 
     def agent_part(self, agent: AgentContext) -> AgentPart:
         """Return the part that runs this node's tunnel, once it has one."""
-        from swarmpy.features.wireguard.agent.supervisor import TunnelSupervisor
-
         return TunnelSupervisor(agent, self._open_port, self._has_device)
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers for the underlay and its paths."""
-        from swarmpy.features.wireguard.api.peers import PeersApi
-        from swarmpy.features.wireguard.api.underlay import UnderlayApi
-
         return [UnderlayApi(api), PeersApi(api)]
 
     def configure_cluster(self, cluster: Cluster, first: Node, request: InitRequest) -> Cluster:
         """Return the cluster with the requested underlay, or else the one that suits its address."""
-        from swarmpy.features.wireguard.plan.admission import for_new_cluster
-
         return for_new_cluster(cluster, first, request.underlay)
 
     async def check_cluster(self, cluster: Cluster) -> None:

@@ -23,6 +23,7 @@ from swarmpy.plan.volumes.shared import guarded_volumes
 from swarmpy.plan.volumes.survey import start_marks
 from swarmpy.ports import Channel
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.plan.http_routes.expectations import expected_answers
 
 MAX_MESSAGE_BYTES = 15_000_000
 """Bytes of tasks after which a message is split. The limit in pki/authorization.py allows one more task."""
@@ -83,8 +84,6 @@ def _expected_answers(
 ) -> tuple[tuple[str, str], ...]:
     if service is None or task.status.state >= TaskState.RUNNING or not endpoint_view(task.endpoint).routed:
         return ()
-    from swarmpy.plan.http_routes.expectations import expected_answers
-
     return expected_answers(state, service, task)
 
 

@@ -5,6 +5,10 @@ from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, tzinfo
 from functools import lru_cache
 from typing import NamedTuple
+lazy from importlib.resources import files
+lazy from zoneinfo import ZoneInfo
+
+lazy from cronsim import CronSim, CronSimError
 
 from swarmpy.model.syntax.durations import NANOSECONDS, parse_duration
 
@@ -81,8 +85,6 @@ def from_labels(labels: Mapping[str, str]) -> Schedule | None:
 @lru_cache(maxsize=1024)
 def parse_cron(text: str) -> str:
     """Validate a cron expression or macro, and return its five fields. Raises ValueError."""
-    from cronsim import CronSimError
-
     if len(text) > MAX_LENGTH:
         raise ValueError(f"it is longer than {MAX_LENGTH} characters: use ranges and steps")
     fields = _MACROS.get(text.strip().lower(), text).split()
@@ -146,15 +148,11 @@ def parse_suspend(text: str) -> bool:
 
 
 def _matches(cron: str, start: datetime) -> Iterator[datetime]:
-    from cronsim import CronSim
-
     return CronSim(cron, start)
 
 
 @lru_cache(maxsize=1)
 def _zone_names() -> dict[str, str]:
-    from importlib.resources import files
-
     return {name.lower(): name for name in files("tzdata").joinpath("zones").read_text().split()}
 
 
@@ -163,8 +161,5 @@ def _zone(name: str) -> tzinfo:
     """Load a zone from the tzdata package. `ZoneInfo(name)` would prefer that of the host."""
     if name == "UTC":
         return UTC
-    from importlib.resources import files
-    from zoneinfo import ZoneInfo
-
     with files("tzdata").joinpath("zoneinfo", *name.split("/")).open("rb") as file:
         return ZoneInfo.from_file(file, name)

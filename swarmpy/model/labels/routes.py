@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
+lazy from ipaddress import ip_network
 
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.syntax.durations import NANOSECONDS, parse_duration
@@ -213,8 +214,6 @@ def parse_port(text: str) -> int:
 
 
 def _network(text: str) -> str:
-    from ipaddress import ip_network
-
     try:
         if re.fullmatch(r"[0-9A-Fa-f.:/]{1,50}", text):
             return str(ip_network(text))

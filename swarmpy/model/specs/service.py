@@ -1,17 +1,15 @@
 """Service specs: modes, update settings and ports."""
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.specs.base import SECOND, Int64, Spec, view
 from swarmpy.model.specs.task import NetworkAttachment, TaskTemplate
-
-if TYPE_CHECKING:
-    from swarmpy.model.labels.routes import Route
-    from swarmpy.model.specs.container import Mount
+lazy from swarmpy.model.labels.devices import FLAGS
+lazy from swarmpy.model.labels.routes import Route, routes_of
+lazy from swarmpy.model.specs.container import Mount
 
 
 class Replicated(Spec, frozen=True):
@@ -195,8 +193,6 @@ class ServiceSpec(Spec, frozen=True):
 
     def may_be_exclusive(self, shared: Collection[str]) -> bool:
         """Return whether a task has files, devices or a host port that it may be unable to share."""
-        from swarmpy.model.labels.devices import FLAGS
-
         container = self.task_template.container
         return (
             bool(self.private_mounts(shared))
@@ -214,8 +210,6 @@ class ServiceSpec(Spec, frozen=True):
         """HTTP routes. A job has none."""
         if ROUTES_LABEL not in self.labels or self.is_job:
             return ()
-        from swarmpy.model.labels.routes import routes_of
-
         return routes_of(self.labels)
 
 

@@ -5,8 +5,11 @@ Each raises ValueError with the message of the docker CLI. Slow imports are defe
 
 import re
 from typing import Any
+lazy from fractions import Fraction
+lazy from ipaddress import ip_address as parse_ip
 
 from swarmpy.model.limits import MAX_PORTS
+lazy from swarmpy.model.network.addressing import is_interface
 
 _SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)*) ?([kKmMgGtTpP])?[iI]?[bB]?\Z")
 _RATIONAL = re.compile(r"[+-]?(?:[0-9]+/[0-9]+|[0-9]*(?:\.[0-9]*)?(?:[eE][+-]?[0-9]{1,3})?)")
@@ -33,8 +36,6 @@ def parse_size(text: str) -> int:
 
 def parse_nano_cpus(text: str) -> int:
     """Parse a CPU count (`0.5`, `2`, `1/4`) into nano-CPUs."""
-    from fractions import Fraction
-
     try:
         # Limit the exponent: Fraction would expand 1e999999999 in full.
         if len(text) > _MAX_LENGTH or not _RATIONAL.fullmatch(text):
@@ -51,8 +52,6 @@ def parse_nano_cpus(text: str) -> int:
 
 def parse_ip_address(text: str) -> str:
     """Parse and normalize an IPv4 or IPv6 address."""
-    from ipaddress import ip_address as parse_ip
-
     try:
         return str(parse_ip(text.strip()))
     except ValueError:
@@ -114,8 +113,6 @@ def parse_short_port(text: str) -> list[dict[str, Any]]:
 
 def parse_host_address(text: str) -> str:
     """Parse a port's bind address: an IP address (brackets optional for IPv6) or an interface name."""
-    from swarmpy.model.network.addressing import is_interface
-
     bracketed = text.startswith("[") and text.endswith("]") and ":" in text
     if is_interface(text):
         return text

@@ -12,13 +12,12 @@ from swarmpy.plan.admission.admit import admit as admit_command
 from swarmpy.plan.declaration import Admitted, Permission
 from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.plan.access import boundaries, commands
 
 
 def check(state: ClusterState, user: User | None, command: c.AnyCommand, permission: Permission) -> None:
     """Apply the rule of a command that `admit` does not handle. Raises PermissionDenied."""
     if (limited := restricted(user)) is not None:
-        from swarmpy.plan.access import commands
-
         commands.check(state, limited, command, permission)
 
 
@@ -35,14 +34,10 @@ def admit(
     if (limited := restricted(user)) is None:
         changes, result = admit_command(now, state, command, voters, rules)
     else:
-        from swarmpy.plan.access import commands
-
         changes, result = commands.admit(now, state, command, voters, limited, rules=rules)
     if isinstance(command, c.CreateService | c.UpdateService | c.RecordImage | c.RecordPlatforms) and (
         state.users.rows or any(image.pushed_for for image in state.images.rows.values())
     ):
-        from swarmpy.plan.access import boundaries
-
         changes = boundaries.enforce(state, command, changes, limited)
     return changes, result
 

@@ -20,6 +20,7 @@ from swarmpy.plan.problem_types import HOUR
 from swarmpy.plan.releases import history
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.plan.admission.http_routes import check_settings
 
 MIN_CERTIFICATE_NS = 3600 * 1_000_000_000
 """Docker's minimum node certificate lifetime: one hour."""
@@ -67,8 +68,6 @@ def init(now: int, state: ClusterState, command: InitCluster) -> Admitted:
 def _check_routes(state: ClusterState, text: str) -> None:
     spec = swarm_view(text)
     if any(key.startswith("io.swarmpy.route-") for key in spec.labels) or ports.has_routes(state):
-        from swarmpy.plan.admission.http_routes import check_settings
-
         check_settings(state, spec)
 
 

@@ -50,6 +50,7 @@ from swarmpy.plan.orchestrator.update_failures import PAUSED, is_updating, note_
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.plan.admission.http_routes import check_service
 
 UNFINISHED_UPDATE_STATES = frozenset({"updating", "paused"})
 _MODES = {"Replicated", "Global", "ReplicatedJob", "GlobalJob"}
@@ -429,8 +430,6 @@ def _resolve_network(state: ClusterState, reference: str) -> Network:
 
 def _check_mesh(state: ClusterState, spec: ServiceSpec) -> None:
     if spec.routes or (spec.ports and ports.has_routes(state)):
-        from swarmpy.plan.admission.http_routes import check_service
-
         check_service(state, spec)
     uses_ingress = spec.endpoint_spec is not None and attachments.uses_ingress(spec.endpoint_spec)
     if uses_ingress and any(network.target == "host" for network in spec.task_template.networks):

@@ -18,6 +18,7 @@ from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.releases.warnings import release_warnings
 from swarmpy.plan.volume_lifecycle import image_volumes
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.plan.admission.http_routes import warnings
 
 SPREAD_LABEL_PREFIXES = (constraints.NODE_LABEL_PREFIX, constraints.ENGINE_LABEL_PREFIX)
 """Label prefixes that a spread preference can use."""
@@ -47,8 +48,6 @@ def _ineffective_placement(_state: ClusterState, _old: Service | None, new: Serv
 def _route_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterable[str]:
     if not new.view.routes:
         return ()
-    from swarmpy.plan.admission.http_routes import warnings
-
     return warnings(state, old, new)
 
 

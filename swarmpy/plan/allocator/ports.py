@@ -9,6 +9,7 @@ from swarmpy.model.network.tables import PROBE_PORT, encrypted_port
 from swarmpy.model.objects import AllocatedPort, Service
 from swarmpy.model.specs import Port
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.plan.lookup.routes import cluster_settings
 
 DYNAMIC_PORT_START, DYNAMIC_PORT_END = 30000, 32767
 """The range for dynamically assigned ports, as in Swarm."""
@@ -80,8 +81,6 @@ def route_ports(state: ClusterState) -> tuple[int, ...]:
     """Return the TCP ports on which the nodes serve routes; none while there is no route."""
     if not has_routes(state):
         return ()
-    from swarmpy.plan.lookup.routes import cluster_settings
-
     settings = cluster_settings(state)
     return settings.http_port, settings.https_port
 

@@ -32,6 +32,7 @@ from swarmpy.plan.orchestrator.health import with_traffic
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_hostname
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
+lazy from swarmpy.plan.http_routes.tables import with_routes
 
 DEFAULT_MTU = 1500
 VXLAN_OVERHEAD = {4: 50, 6: 70}
@@ -86,8 +87,6 @@ def build_table(state: ClusterState, network: Network) -> NetworkTable:
         unavailable=tuple(node.id for node in nodes if spec.ingress and is_unavailable(node)),
     )
     if spec.ingress and any(service.view.routes for service in state.services.rows.values()):
-        from swarmpy.plan.http_routes.tables import with_routes
-
         return with_routes(state, table)
     return table
 

@@ -24,6 +24,7 @@ from swarmpy.adapters.raft.storage.store import LogStore
 from swarmpy.ports import ReadIndex
 from swarmpy.sim.fakes.disk import SimDisk
 from swarmpy.sim.fakes.registers import Registers
+lazy from swarmpy.adapters.raft.consensus import core
 
 Patch = tuple[Any, str, Any]
 
@@ -287,6 +288,4 @@ def _applies_twice() -> list[Patch]:
 
 def _patch_handler(kind: str, replacement: Any) -> Patch:
     """Return a patch that replaces one handler in a copy of the Raft core's dispatch table."""
-    from swarmpy.adapters.raft.consensus import core
-
     return core, "handlers", {**core.handlers, kind: replacement}

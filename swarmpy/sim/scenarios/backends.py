@@ -46,7 +46,8 @@ class BackendScenario(LeaderFaultScenario):
     NAME, ROUNDS = "backends", 3
 
     def __init__(self, seed: int, **options: Any) -> None:
-        super().__init__(seed, **options | {"faults": options.get("faults") or FAULTS})
+        options["faults"] = options.get("faults") or FAULTS
+        super().__init__(seed, **options)
         self._started_at: dict[str, float] = {}
 
     def _check(self) -> None:

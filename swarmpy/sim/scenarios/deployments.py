@@ -45,7 +45,8 @@ class DeploymentScenario(LeaderFaultScenario):
     NAME, ROUNDS = "deployments", 5
 
     def __init__(self, seed: int, **options: Any) -> None:
-        super().__init__(seed, **options | {"faults": options.get("faults") or FAULTS})
+        options["faults"] = options.get("faults") or FAULTS
+        super().__init__(seed, **options)
         self._has_served = False
         self._lost_node = False
         self._replicas = self._rng.choice((1, 1, 3))

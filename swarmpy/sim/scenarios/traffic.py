@@ -33,7 +33,8 @@ class TrafficScenario(LeaderFaultScenario):
     NAME, ROUNDS = "traffic", 4
 
     def __init__(self, seed: int, **options: Any) -> None:
-        super().__init__(seed, **options | {"faults": options.get("faults") or FAULTS})
+        options["faults"] = options.get("faults") or FAULTS
+        super().__init__(seed, **options)
         self._replicas = self._rng.choice((1, 3))
         self._rate = self._rng.choice((5, 20))
 

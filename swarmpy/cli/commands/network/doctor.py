@@ -8,6 +8,7 @@ from typing import Any
 from swarmpy.cli.format.output import echo_lines, echo_verbatim
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
+lazy from swarmpy.gotemplate.values import go_json
 
 
 def doctor(parsed: ParsedArgs) -> int:
@@ -17,8 +18,6 @@ def doctor(parsed: ParsedArgs) -> int:
     query = {"network": parsed.args[0]} if parsed.args else {}
     response = Client(parsed.host).get("/swarmpy/v1/net/doctor", **query)
     if parsed.get_str("format") == "json":
-        from swarmpy.gotemplate.values import go_json
-
         echo_verbatim(go_json(response))
     else:
         echo_lines(format_report(response))

@@ -7,6 +7,7 @@ the Engine.
 import re
 import sys
 from typing import Any
+lazy from ipaddress import ip_interface, ip_network
 
 from swarmpy.cli.format.human import format_timestamp, natural_sort_key, short_id
 from swarmpy.cli.format.output import echo, print_inspect, print_list, warn
@@ -129,8 +130,6 @@ def build_ipam_config(parsed: ParsedArgs) -> list[dict[str, Any]]:
 
     Raises CommandError for a value that matches no subnet.
     """
-    from ipaddress import ip_network
-
     requested = parsed.get_list("subnet")
     ranges = parsed.get_list("ip-range")
     gateways = parsed.get_list("gateway")
@@ -181,8 +180,6 @@ def _subnet_contains(subnet: str, other: str) -> bool:
 
     Unparsable input yields False and is left for the daemon to validate.
     """
-    from ipaddress import ip_interface, ip_network
-
     try:
         return ip_interface(other).ip in ip_network(subnet, strict=False)
     except ValueError:

@@ -13,6 +13,10 @@ from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.client.api import Client, filter_query, path_segment
 from swarmpy.client.conflicts import retry_conflicts
 from swarmpy.model import status_text
+lazy from swarmpy.cli.commands.node.progress import wait_for_node
+lazy from swarmpy.cli.commands.task_table import print_tasks
+lazy from swarmpy.cli.commands.volumes.transfer import move_all
+lazy from swarmpy.cli.format.pretty import format_node
 
 _HEADERS = {
     "ID": "ID",
@@ -128,8 +132,6 @@ def inspect(parsed: ParsedArgs) -> int:
     client = Client(parsed.host)
     pretty = None
     if parsed.get_bool("pretty"):
-        from swarmpy.cli.format.pretty import format_node
-
         pretty = format_node
     return print_inspect(
         parsed.args, lambda reference: fetch_node(client, reference), parsed.get_str("format"), pretty
@@ -138,8 +140,6 @@ def inspect(parsed: ParsedArgs) -> int:
 
 def ps(parsed: ParsedArgs) -> int:
     """List the tasks of the given nodes, or of the local node by default."""
-    from swarmpy.cli.commands.task_table import print_tasks
-
     client = Client(parsed.host)
     failures: list[str] = []
     tasks: list[dict[str, Any]] = []
@@ -204,8 +204,6 @@ def update(parsed: ParsedArgs) -> int:
     """Change a node's availability, role or labels."""
     client = Client(parsed.host)
     if parsed.get_bool("move-volumes"):
-        from swarmpy.cli.commands.volumes.transfer import move_all
-
         node = _updated_node(client, parsed)
         if node["Spec"].get("Availability") != "drain":
             raise CommandError("--move-volumes applies only to a drain: add --availability drain")
@@ -219,8 +217,6 @@ def update(parsed: ParsedArgs) -> int:
     if parsed.get_str("availability").lower() == "drain" and not is_demotion:
         warn_of_log_loss(parsed.host, node["ID"], is_drain=True)
     if parsed.get_bool("wait"):
-        from swarmpy.cli.commands.node.progress import wait_for_node
-
         wait_for_node(client, node["ID"], node["Spec"]["Availability"])
     return 0
 

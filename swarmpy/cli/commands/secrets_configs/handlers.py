@@ -11,6 +11,7 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.client.api import Client, filter_query, path_segment
 from swarmpy.model.limits import MAX_FILE_BYTES
+lazy from swarmpy.cli.commands.service.waiting.rollout import wait_for_services
 
 _HEADERS = {
     "ID": "ID",
@@ -62,8 +63,6 @@ def create(parsed: ParsedArgs) -> int:
 
 def update(parsed: ParsedArgs) -> int:
     """Store new content and wait for the services that use it. Fails if any of their updates fails."""
-    from swarmpy.cli.commands.service.waiting.rollout import wait_for_services
-
     kind, (name, path) = _kind(parsed), parsed.args
     client = Client(parsed.host)
     response = client.call(

@@ -16,6 +16,11 @@ from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.client.api import Client
 from swarmpy.model.syntax.grammar import merge_capabilities
 from swarmpy.model.text import TextError, decode_text
+lazy from swarmpy.cli.commands.service.image_registry import resolve_image
+lazy from swarmpy.cli.commands.service.networks import resolve_attachments
+lazy from swarmpy.cli.commands.service.waiting.port_conflicts import publishes_ports, warn_of_late_conflicts
+lazy from swarmpy.cli.commands.service.waiting.progress import wait_for_service
+lazy from swarmpy.cli.credentials import auth_header
 
 HEALTH_FLAGS = (
     "health-cmd",
@@ -36,17 +41,11 @@ def create(parsed: ParsedArgs) -> int:
         warn(note)
     client = Client(parsed.host)
     if parsed.get_list("network"):
-        from swarmpy.cli.commands.service.networks import resolve_attachments
-
         spec["TaskTemplate"]["Networks"] = resolve_attachments(client, parsed.get_list("network"))
     apply_secret_config_flags(client, spec, parsed)
     auth = ""
     if parsed.get_bool("with-registry-auth"):
-        from swarmpy.cli.credentials import auth_header
-
         auth = auth_header(parsed.args[0])
-    from swarmpy.cli.commands.service.image_registry import resolve_image
-
     resolve_image(client, spec, auth, query_registry=not parsed.get_bool("no-resolve-image"))
     headers = {"X-Registry-Auth": auth} if auth else None
     response = client.call("POST", "/services/create", spec, headers=headers)
@@ -55,12 +54,6 @@ def create(parsed: ParsedArgs) -> int:
         warn(warning)
     echo(response["ID"])
     if not parsed.get_bool("detach"):
-        from swarmpy.cli.commands.service.waiting.port_conflicts import (
-            publishes_ports,
-            warn_of_late_conflicts,
-        )
-        from swarmpy.cli.commands.service.waiting.progress import wait_for_service
-
         with warn_of_late_conflicts(client, [response["ID"]] if publishes_ports(spec) else [], warnings):
             wait_for_service(client, response["ID"], quiet=parsed.get_bool("quiet"))
     return 0

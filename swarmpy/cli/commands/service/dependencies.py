@@ -3,14 +3,13 @@
 from typing import Any
 
 from swarmpy.cli.parser.definitions import CommandError, FlagType, ParsedArgs
+lazy from swarmpy.model.labels import dependencies
 
 STALL_TIMEOUT = 60.0
 """Seconds that a dependency may keep failing, or have no node, before a wait for it ends."""
 
 
 def _parse(text: str) -> dict[str, str]:
-    from swarmpy.model.labels import dependencies
-
     return dependencies.parse(text)
 
 
@@ -21,8 +20,6 @@ def apply_dependency_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
     """Edit the label. Raises CommandError for the removal of a dependency that the service does not have."""
     if not parsed.has("depends-on", "depends-on-add", "depends-on-rm"):
         return
-    from swarmpy.model.labels import dependencies
-
     labels = spec["Labels"] = spec.get("Labels") or {}
     conditions = dependencies.from_labels(labels)
     for name in sorted({name for entry in parsed.get_list("depends-on-rm") for name in entry}):

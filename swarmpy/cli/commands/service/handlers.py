@@ -10,6 +10,11 @@ from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_ea
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client, filter_query, path_segment
 from swarmpy.client.autoscale import refuse_manual_count
+lazy from swarmpy.cli.commands.node.handlers import local_node_id
+lazy from swarmpy.cli.commands.service.networks import network_names
+lazy from swarmpy.cli.commands.service.waiting.progress import wait_for_service
+lazy from swarmpy.cli.commands.task_table import print_tasks
+lazy from swarmpy.cli.format.pretty import format_service
 
 _HEADERS = {
     "ID": "ID",
@@ -155,9 +160,6 @@ def inspect(parsed: ParsedArgs) -> int:
 
 
 def _format_pretty(client: Client, service: Any) -> str:
-    from swarmpy.cli.commands.service.networks import network_names
-    from swarmpy.cli.format.pretty import format_service
-
     return format_service(service, network_names(client, service))
 
 
@@ -182,9 +184,6 @@ def _resolve_service_ids(client: Client, references: list[str]) -> tuple[list[st
 
 def ps(parsed: ParsedArgs) -> int:
     """List the tasks of services."""
-    from swarmpy.cli.commands.node.handlers import local_node_id
-    from swarmpy.cli.commands.task_table import print_tasks
-
     client = Client(parsed.host)
     ids, missing = _resolve_service_ids(client, parsed.args)
     if not ids:
@@ -274,8 +273,6 @@ def scale(parsed: ParsedArgs) -> int:
         except CommandError as error:
             failures.append(f"{reference}: {error.message}")
     if not parsed.get_bool("detach"):
-        from swarmpy.cli.commands.service.waiting.progress import wait_for_service
-
         for reference in scaled:
             try:
                 wait_for_service(client, reference, quiet=False, skip_hold=True)
@@ -294,7 +291,5 @@ def rollback(parsed: ParsedArgs) -> int:
     send_update(client, service, {"rollback": "previous"})
     echo(reference)
     if not parsed.get_bool("detach"):
-        from swarmpy.cli.commands.service.waiting.progress import wait_for_service
-
         wait_for_service(client, reference, quiet=parsed.get_bool("quiet"), manual_rollback=True)
     return 0

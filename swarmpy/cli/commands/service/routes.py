@@ -1,19 +1,17 @@
 """`--route` and its `-add` and `-rm` forms, and the cluster's `--route-*` settings."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from swarmpy.cli.parser.definitions import CommandError, Flag, FlagType, ParsedArgs
-
-if TYPE_CHECKING:
-    from swarmpy.model.labels.routes import Route
+lazy from swarmpy.client.api import Client
+lazy from swarmpy.model.labels import routes
+lazy from swarmpy.model.labels.routes import Route
 
 _RESET = "none"
 
 
 def _parse(text: str) -> list[str]:
     """Check a flag's value, and return the text of each route in it."""
-    from swarmpy.model.labels import routes
-
     routes.parse(text)
     return routes.split_routes(text)
 
@@ -25,8 +23,6 @@ def apply_route_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
     """Edit the label. Raises CommandError for the removal of a route that the service does not have."""
     if not parsed.has("route", "route-add", "route-rm"):
         return
-    from swarmpy.model.labels import routes
-
     labels = spec["Labels"] = spec.get("Labels") or {}
     current = {route.address: route for route in routes.routes_of(labels)}
     present = ", ".join(current) or "none"
@@ -59,9 +55,6 @@ def apply_route_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
 
 def _predecessor(route: Route, host: str) -> Route | None:
     """Return the route that this one takes over from the service that its `after` names."""
-    from swarmpy.client.api import Client
-    from swarmpy.model.labels import routes
-
     if not route.after:
         return None
     for service in Client(host).get("/services"):
@@ -72,8 +65,6 @@ def _predecessor(route: Route, host: str) -> Route | None:
 
 def _setting(name: str, metavar: str, help_text: str) -> Flag:
     def validate(text: str) -> str:
-        from swarmpy.model.labels import routes
-
         if text != _RESET:
             routes.SETTINGS[name](text)
         return text

@@ -35,6 +35,10 @@ from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.client.api import Client, path_segment
 from swarmpy.client.autoscale import refuse_manual_count
 from swarmpy.model.syntax.grammar import normalize_capability
+lazy from swarmpy.cli.commands.service.image_registry import resolve_image
+lazy from swarmpy.cli.commands.service.networks import update_attachments
+lazy from swarmpy.cli.commands.service.waiting.progress import wait_for_service
+lazy from swarmpy.cli.credentials import auth_header
 
 _CONTAINER = "TaskTemplate.ContainerSpec"
 _GENERIC_RESOURCES = "TaskTemplate.Resources.Reservations.GenericResources"
@@ -65,23 +69,17 @@ def update(parsed: ParsedArgs) -> int:
     for note in mount_notes(parsed.get_list("mount-add")):
         warn(note)
     if parsed.has("network-add", "network-rm"):
-        from swarmpy.cli.commands.service.networks import update_attachments
-
         update_attachments(
             client, service["Spec"], parsed.get_list("network-add"), parsed.get_list("network-rm")
         )
     apply_secret_config_flags(client, service["Spec"], parsed)
     auth = ""
     if parsed.get_bool("with-registry-auth"):
-        from swarmpy.cli.credentials import auth_header
-
         auth = auth_header(str(ensure_section(service["Spec"], _CONTAINER).get("Image", "")))
         headers["X-Registry-Auth"] = auth
     else:
         query["registryAuthFrom"] = "spec"
     if parsed.has("image"):
-        from swarmpy.cli.commands.service.image_registry import resolve_image
-
         resolve_image(
             client,
             service["Spec"],
@@ -104,8 +102,6 @@ def update(parsed: ParsedArgs) -> int:
 
 
 def _wait(client: Client, reference: str, parsed: ParsedArgs) -> None:
-    from swarmpy.cli.commands.service.waiting.progress import wait_for_service
-
     outcome = wait_for_service(
         client, reference, quiet=parsed.get_bool("quiet"), manual_rollback=parsed.get_bool("rollback")
     )

@@ -22,6 +22,8 @@ from swarmpy.client.errors import (
 )
 from swarmpy.host.versions import kernel_problem
 from swarmpy.model.labels import releases
+lazy from swarmpy.cli.commands.swarm.start_daemon import start_daemon
+lazy from swarmpy.cli.parser.help_text import command_help
 
 DEFAULT_PORT = "2377"
 EXIT_INTERRUPTED = 130
@@ -60,8 +62,6 @@ def connect_or_start_daemon(parsed: ParsedArgs) -> Client:
     try:
         client.ping()
     except DaemonUnreachableError:
-        from swarmpy.cli.commands.swarm.start_daemon import start_daemon
-
         start_daemon(client.host)
     return Client(parsed.host, timeout=START_TIMEOUT)
 
@@ -231,8 +231,6 @@ def update(parsed: ParsedArgs) -> int:
     if command is None:
         raise AssertionError("the swarm command group has no update command")
     if not parsed.given:
-        from swarmpy.cli.parser.help_text import command_help
-
         echo(command_help(command, parsed.path))
         return 0
     client = Client(parsed.host)

@@ -7,6 +7,7 @@ log file. Requires root, because the daemon configures host networking.
 import os
 import sys
 import time
+lazy import subprocess
 
 from swarmpy.cli.format.output import warn
 from swarmpy.client.api import DEFAULT_HOST, Client, socket_path
@@ -36,8 +37,6 @@ def start_daemon(host: str) -> None:
 
 
 def _is_unit_installed() -> bool:
-    import subprocess
-
     if not os.path.isdir(SYSTEMD_RUN_DIR):
         return False
     result = subprocess.run(["systemctl", "cat", UNIT], capture_output=True, check=False)
@@ -45,8 +44,6 @@ def _is_unit_installed() -> bool:
 
 
 def _start_unit(host: str) -> None:
-    import subprocess
-
     result = subprocess.run(["systemctl", "start", UNIT], capture_output=True, text=True, check=False)
     if result.returncode:
         raise CommandError(
@@ -74,8 +71,6 @@ def log_path(host: str) -> str:
 
 def _spawn_detached(host: str) -> None:
     """Start `swarmpy daemon` in a new session."""
-    import subprocess
-
     path = log_path(host)
     os.makedirs(os.path.dirname(path), mode=0o755, exist_ok=True)
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o640)

@@ -26,6 +26,7 @@ from swarmpy.host.installation import (
     engine_config,
 )
 from swarmpy.model import haproxy, restic, rsync
+lazy from swarmpy.client.ssh import address, command
 
 ENGINE_HOST = "unix:///var/run/docker.sock"
 
@@ -59,8 +60,6 @@ def doctor(parsed: ParsedArgs) -> int:
 
 def _remote_findings(host: str) -> list[checks.Finding]:
     """Run `swarmpy doctor` on the daemon's machine, since most checks look at the machine itself."""
-    from swarmpy.client.ssh import address, command
-
     machine = address.parse_address(host)
     with command.running(machine, command.swarmpy_command(machine, "doctor", "--format", "json")) as ssh:
         output = ssh.communicate()[0]

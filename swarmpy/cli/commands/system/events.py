@@ -13,6 +13,8 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client, filter_query
 from swarmpy.client.frames import read_lines
 from swarmpy.model.syntax.durations import NANOSECONDS, parse_duration
+lazy from swarmpy.cli.format.template import Template
+lazy from swarmpy.gotemplate.values import go_json
 
 Event = dict[str, Any]
 
@@ -83,9 +85,6 @@ def _printer(format_: str) -> Callable[[Event], None]:
     """Return the function that prints an event. Raises TemplateError."""
     if not format_:
         return lambda event: echo_lines([format_event(event)])
-    from swarmpy.cli.format.template import Template
-    from swarmpy.gotemplate.values import go_json
-
     if format_ == "json" or re.fullmatch(r"{{\s*json\s+\.\s*}}", format_):
         return lambda event: echo_verbatim(go_json(event))
     template = Template(format_)

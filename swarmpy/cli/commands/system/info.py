@@ -6,6 +6,8 @@ from swarmpy.cli.format.human import go_duration
 from swarmpy.cli.format.output import echo, echo_verbatim
 from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.client.api import Client
+lazy from swarmpy.cli.format.template import Template
+lazy from swarmpy.gotemplate.values import go_json
 
 
 def info(parsed: ParsedArgs) -> int:
@@ -14,9 +16,6 @@ def info(parsed: ParsedArgs) -> int:
     data = client.get("/info")
     format_ = parsed.get_str("format")
     if format_:
-        from swarmpy.cli.format.template import Template
-        from swarmpy.gotemplate.values import go_json
-
         echo_verbatim(go_json(data) if format_ == "json" else Template(format_).render(data))
         return 0
     for line in [*_swarm_lines(data.get("Swarm") or {}), *(data.get("Warnings") or [])]:

@@ -8,6 +8,8 @@ from swarmpy import __version__
 from swarmpy.cli.format.output import align_columns, echo_lines, echo_verbatim, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
+lazy from swarmpy.cli.format.template import Template
+lazy from swarmpy.gotemplate.values import go_json
 
 Versions = dict[str, Any]
 _TITLES = {"Version": "Version", "PythonVersion": "Python version", "APIVersion": "API version"}
@@ -15,9 +17,6 @@ _TITLES = {"Version": "Version", "PythonVersion": "Python version", "APIVersion"
 
 def version(parsed: ParsedArgs) -> int:
     """Print all versions that can be found out. Like Docker's, it fails only if there is no daemon."""
-    from swarmpy.cli.format.template import Template
-    from swarmpy.gotemplate.values import go_json
-
     format_ = parsed.get_str("format")
     template = Template(format_) if format_ not in ("", "json") else None
     client = {"Version": __version__, "PythonVersion": platform.python_version()}

@@ -4,7 +4,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -18,9 +17,7 @@ from swarmpy.model.errors import Unavailable
 from swarmpy.model.network import floating as f
 from swarmpy.model.objects import NodeDescription
 from swarmpy.streams.calls import Handler, answer
-
-if TYPE_CHECKING:
-    from swarmpy.features.addresses.agent.member import Member
+lazy from swarmpy.features.addresses.agent.member import Member
 
 logger = logging.getLogger(__name__)
 
@@ -79,8 +76,6 @@ class FloatingPart(AgentPart):
             await self._save()
 
     def _assign(self) -> None:
-        from swarmpy.features.addresses.agent.member import Member
-
         for address in [address for address, task in self._tasks.items() if task.done()]:
             del self._tasks[address], self._members[address]
         assigned = f.FloatingAssignments() if self._is_leaving else self._assigned

@@ -15,17 +15,14 @@ from swarmpy.model.network.resolution import Resolution
 from swarmpy.plan.problem_types import Problem
 from swarmpy.plan.rules import DnsCheck, Rules
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.addresses.plan.direct_hosts import direct_host_risks, hosts_by_name
 
 
 def _names_to_resolve(state: ClusterState) -> Iterable[str]:
-    from swarmpy.features.addresses.plan.direct_hosts import hosts_by_name
-
     return hosts_by_name(state)
 
 
 def _dns_risks(state: ClusterState, answers: Mapping[str, Resolution]) -> Iterable[Problem]:
-    from swarmpy.features.addresses.plan.direct_hosts import direct_host_risks
-
     return direct_host_risks(state, answers)
 
 

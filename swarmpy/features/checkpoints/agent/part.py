@@ -4,7 +4,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.agent.task_access import keep_alive
@@ -17,9 +16,7 @@ from swarmpy.plan.agent.tasks.model import Start
 from swarmpy.ports import Channel
 from swarmpy.streams import tunnel
 from swarmpy.streams.calls import Handler, handle
-
-if TYPE_CHECKING:
-    from swarmpy.features.checkpoints.agent.steps import StepRunner
+lazy from swarmpy.features.checkpoints.agent.steps import StepRunner
 
 logger = logging.getLogger(__name__)
 
@@ -36,8 +33,6 @@ class CheckpointPart(AgentPart):
 
     @cached_property
     def _runner(self) -> StepRunner:
-        from swarmpy.features.checkpoints.agent.steps import StepRunner
-
         return StepRunner(self._ports(), self._agent.volumes, self._agent.state, self._trials)
 
     def handlers(self) -> Iterable[Handler]:

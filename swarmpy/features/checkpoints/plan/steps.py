@@ -12,6 +12,7 @@ from swarmpy.plan.nodes import sickness
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.model.labels.routes import DEFAULT_HOLD_TIMEOUT
 
 COPY_SHARE = 0.5
 """The part of a route's hold timeout that completing the copy may take. The tasks need the rest."""
@@ -54,8 +55,6 @@ def _is_reused(state: ClusterState, checkpoint: Checkpoint) -> bool:
 
 
 def _time_limit(service: Service) -> float:
-    from swarmpy.model.labels.routes import DEFAULT_HOLD_TIMEOUT
-
     timeouts = [route.hold_timeout for route in service.view.routes if route.hold_timeout]
     return COPY_SHARE * min(timeouts, default=DEFAULT_HOLD_TIMEOUT)
 

@@ -17,6 +17,9 @@ from swarmpy.features.stacks.cli.report import indented
 from swarmpy.features.stacks.cli.warning_log import WarningLog
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.text import decode_text
+lazy from swarmpy.cli.credentials import auth_header
+lazy from swarmpy.features.git.cli.env_input import read_variables
+lazy from swarmpy.model import grants
 
 Json = dict[str, Any]
 REQUEST_TIMEOUT = 900.0
@@ -51,8 +54,6 @@ def _path(parsed: ParsedArgs, rest: str) -> str:
 
 
 def _variables(paths: list[str]) -> dict[str, str]:
-    from swarmpy.features.git.cli.env_input import read_variables
-
     values = read_variables(filter(None, paths))
     if any(paths) and not values:
         raise CommandError(f'{paths[-1]} has no variables: to remove those that are stored, give "" instead')
@@ -73,8 +74,6 @@ def _token(path: str) -> str:
 
 
 def _logins(registries: list[str]) -> dict[str, str]:
-    from swarmpy.cli.credentials import auth_header
-
     logins = {}
     for given in filter(None, registries):
         registry = given.removeprefix("https://").removeprefix("http://").partition("/")[0]
@@ -88,8 +87,6 @@ def _logins(registries: list[str]) -> dict[str, str]:
 
 
 def _preview_grants(texts: list[str]) -> list[str]:
-    from swarmpy.model import grants
-
     try:
         found = [grants.parse(text) for text in texts if text]
     except ValueError as error:

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -20,11 +20,9 @@ from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.model.objects import HistoryPurge
 from swarmpy.model.streams.kept_logs import Chunk, Holding, Query, SearchReply
 from swarmpy.ports import Clock
-
-if TYPE_CHECKING:
-    from swarmpy.features.history.adapter.request_recorder import RequestRecorder
-    from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
-
+lazy from swarmpy.features.history.adapter.request_recorder import RequestRecorder
+lazy from swarmpy.features.history.plan.log_loss import by_node
+lazy from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
 
 COPY_DELAY = 3 * 10**9
 """How long (ns) a new line may be on its way to a manager."""
@@ -85,8 +83,6 @@ class FileLogs:
         if proxy is None or not proxy.is_running():
             self._requests = None
             return
-        from swarmpy.features.history.adapter.request_recorder import RequestRecorder
-
         requests = self._requests = self._requests or RequestRecorder()
         with suppress(ProxyError):  # the routes report that themselves
             async with self._reading_proxy:
@@ -125,7 +121,6 @@ class FileLogs:
 
     async def inventory(self) -> dict[int, list[Holding]]:
         """See `KeptLogs.inventory`."""
-        from swarmpy.features.history.plan.log_loss import by_node
 
         def count(period: int, logs: _Open) -> list[Holding]:
             return by_node(logs.store.holdings(period, now - COPY_DELAY))

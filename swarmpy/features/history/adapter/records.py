@@ -8,13 +8,10 @@ from datetime import UTC, datetime
 from functools import cached_property
 from itertools import groupby
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from swarmpy.model.streams.records import DAY, RETENTION, Kind, Record, Span
-
-if TYPE_CHECKING:
-    from swarmpy.features.history.adapter.periods import PeriodFiles
-
+lazy from swarmpy.features.history.adapter.periods import DamagedError, PeriodFiles
 
 MAX_BYTES = 256 << 20
 """The size limit of each kind."""
@@ -39,10 +36,6 @@ class SqliteRecords:
 
     @cached_property
     def _files(self) -> dict[Kind, PeriodFiles]:
-        from swarmpy.features.history.adapter.periods import (
-            PeriodFiles,
-        )  # a worker never loads SQLite for this
-
         return {kind: PeriodFiles(self._directory / kind, DAY // 10**9, _SCHEMA) for kind in RETENTION}
 
     async def run[T](self, job: Callable[[], T]) -> T:
@@ -66,8 +59,6 @@ class SqliteRecords:
         return self._select(_VERSIONS, span)
 
     def _select(self, query: str, span: Span) -> Iterator[Any]:
-        from swarmpy.features.history.adapter.periods import DamagedError
-
         files = self._files[span.kind]
         for day in files.periods(span.since, span.until):
             try:

@@ -37,6 +37,7 @@ from swarmpy.plan.agent.tasks.model import Remove, Start
 from swarmpy.ports import Channel, RemoteError, TransportError
 from swarmpy.streams.calls import Handler, answer, handle
 from swarmpy.streams.timers import coalesced
+lazy from swarmpy.features.history.plan.log_loss import without_copied
 
 logger = logging.getLogger(__name__)
 
@@ -243,8 +244,6 @@ class LogRecorder(AgentPart):
 
     async def holdings(self) -> Holdings:
         """Compare the kept lines with the other managers' copies. Raises Unavailable."""
-        from swarmpy.features.history.plan.log_loss import without_copied
-
         try:
             inventory = await self._logs.inventory()
         except OSError as error:

@@ -18,6 +18,7 @@ from swarmpy.model.streams.kept_logs import Copied, Copies
 from swarmpy.ports import Body, CallHandler, Peer, RemoteError
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
+lazy from swarmpy.features.history.plan.log_loss import keeps_copies
 
 COPY_BYTES_PER_SECOND = 4 << 20
 """For all nodes together, because the Raft log is on the same disk."""
@@ -94,8 +95,6 @@ class LogCopies(ManagerPart):
         return {}
 
     async def _count(self, peer: Peer, _body: Body) -> Body:
-        from swarmpy.features.history.plan.log_loss import keeps_copies
-
         is_reliable = keeps_copies(self._store.state.nodes.get(self._node_id))
         try:
             inventory = await self._logs.inventory() if is_reliable else {}

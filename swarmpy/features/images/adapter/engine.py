@@ -21,6 +21,8 @@ from swarmpy.model.images import ENGINE_REPOSITORY, engine_tag, id_in_tag
 from swarmpy.model.objects import Blob, Image
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import EngineError
+lazy from swarmpy.features.images.adapter import overlay2
+lazy from swarmpy.features.images.adapter.archive import pack, unpack, unpack_platforms
 
 MAX_INSPECTED = 100
 """The number of images, newest first, that are searched for reusable layers."""
@@ -94,16 +96,12 @@ class DockerImages:
 
     async def export(self, local: LocalImage, progress: Callable[[int], None]) -> Image:
         """Copy an image to the blob store."""
-        from swarmpy.features.images.adapter.archive import unpack
-
         if image := await self._export_directly(local, progress):
             return image
         return await self._export_archive(local, progress, unpack)
 
     async def export_platforms(self, local: LocalImage, progress: Callable[[int], None]) -> list[Image]:
         """Copy each platform of an image to the blob store."""
-        from swarmpy.features.images.adapter.archive import unpack, unpack_platforms
-
         if image := await self._export_directly(local, progress):
             return [image]
         try:
@@ -130,8 +128,6 @@ class DockerImages:
     async def _export_new_layers(
         self, root: Path, image_id: str, progress: Callable[[int], None]
     ) -> Image | None:
-        from swarmpy.features.images.adapter import overlay2
-
         loop = asyncio.get_running_loop()
         total = 0
         cancelled = threading.Event()
@@ -180,8 +176,6 @@ class DockerImages:
 
     async def load(self, image: Image, blobs: Sequence[Blob], read: ReadBlob) -> None:
         """Load an image from `blobs`."""
-        from swarmpy.features.images.adapter.archive import pack
-
         failure: Exception | None = None
 
         async def body() -> AsyncIterator[bytes]:

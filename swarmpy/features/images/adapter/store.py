@@ -18,6 +18,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.images import DIGEST
 from swarmpy.model.objects import Blob, Image
 from swarmpy.ports import MAX_CHUNK_BYTES
+lazy from swarmpy.features.images.adapter import layers
 
 logger = logging.getLogger(__name__)
 
@@ -94,8 +95,6 @@ class FileBlobStore:
         self, old: Image, new: Image, folders: Collection[str], seconds: float
     ) -> list[str]:
         """Return the files below `folders` that differ between two images."""
-        from swarmpy.features.images.adapter import layers
-
         return await asyncio.to_thread(layers.changed_files, self.path, old, new, folders, seconds)
 
     async def sweep(self, keep: Collection[str]) -> None:

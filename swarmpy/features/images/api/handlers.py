@@ -28,6 +28,7 @@ from swarmpy.model.objects import Image, Node, Variant
 from swarmpy.plan import images
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.admission.image_references import checked_name
+lazy from swarmpy.features.images.api.upload import Upload, reusable_layers
 
 CONFIG_MEDIA_TYPE = "application/vnd.oci.image.config.v1+json"
 """Tells the CLI that an image is a pushed one. A registry answers with the type of a manifest."""
@@ -131,8 +132,6 @@ class ImagesApi:
 
     async def missing_layers(self, request: web.Request) -> web.Response:
         """Return those of the body's layers that an upload as ?name= must contain."""
-        from swarmpy.features.images.api.upload import reusable_layers
-
         state = await self._context.control().read_state()
         ports = self._ports()
         wanted = body.convert(_Layers, await body.read_required_object(request)).layers
@@ -144,8 +143,6 @@ class ImagesApi:
 
     async def upload(self, request: web.Request) -> web.StreamResponse:
         """Like `push`, for the images in the body (features/images/api/upload.py)."""
-        from swarmpy.features.images.api.upload import Upload
-
         return await self._run_push(request, partial(Upload, body=request.content.iter_any()))
 
     def _ports(self) -> ImagePorts:

@@ -18,6 +18,7 @@ from swarmpy.client.api import Client
 from swarmpy.compose.build import Build
 from swarmpy.features.images.cli.build_plan import read_dockerfile
 from swarmpy.features.images.cli.engine_socket import engine_socket
+lazy from swarmpy.features.images.cli import classic_build
 
 TAIL_LINES = 30
 """Lines of a quiet build's output that are shown if it fails."""
@@ -123,8 +124,6 @@ def _run(client: Client, build: Build, *, buildx: bool, record: bool) -> Generat
         with _recorded(client, build, None) if record else nullcontext(), engine_socket(client) as host:
             yield from _run_cli(host, build, needed, buildx=buildx)
         return
-    from swarmpy.features.images.cli import classic_build
-
     if differences := "; ".join(classic_build.differences(build, dockerfile)):
         warn(
             f"Warning: {build.where}: the classic builder's result can differ from Docker Compose's: "

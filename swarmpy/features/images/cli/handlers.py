@@ -9,6 +9,7 @@ from swarmpy.cli.format.human import escape_control, format_bytes, time_ago
 from swarmpy.cli.format.output import echo, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client, is_tcp
+lazy from swarmpy.features.images.cli.upload import upload
 
 IMAGES = "/swarmpy/v1/images"
 TIMEOUT = 3600.0
@@ -41,8 +42,6 @@ def push_image(
     query |= {key: ",".join(items) for key, items in (("platform", only), ("source", sources)) if items}
     with Progress(quiet=quiet) as progress:
         if is_tcp(client.host):
-            from swarmpy.features.images.cli.upload import upload
-
             chunks = upload(client, query, only, sources, progress)
         else:
             chunks = client.stream(f"{IMAGES}/push", query, method="POST")

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from swarmpy.features.notifications.port import Messenger
 from swarmpy.manager.leader_loop import Watch
@@ -11,9 +10,9 @@ from swarmpy.manager.parts import ManagerContext, ManagerPart
 from swarmpy.ports import Body, CallHandler, Disk, Peer
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.task_group import TaskGroup
-
-if TYPE_CHECKING:
-    from swarmpy.features.notifications.manager.outage import OutageReporter
+lazy from swarmpy.features.notifications.manager.journal import Journal
+lazy from swarmpy.features.notifications.manager.notifier import Notifier
+lazy from swarmpy.features.notifications.manager.outage import OutageReporter
 
 logger = logging.getLogger(__name__)
 
@@ -52,10 +51,6 @@ class NotifierWatch(ManagerPart):
     async def _run(self) -> None:
         with Watch(self._manager.store, lambda _old, new: _has_receivers(new)) as watch:
             await watch.wait_until(_has_receivers)
-        from swarmpy.features.notifications.manager.journal import Journal
-        from swarmpy.features.notifications.manager.notifier import Notifier
-        from swarmpy.features.notifications.manager.outage import OutageReporter
-
         journal = await Journal.load(self._disk)
         self._reporter = OutageReporter(self._manager, self._messenger, journal)
         while True:

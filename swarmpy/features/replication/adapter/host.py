@@ -4,16 +4,14 @@ import asyncio
 from collections import deque
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.linux.file_systems import file_system_type
 from swarmpy.features.replication.adapter import backing, module, space
 from swarmpy.features.replication.adapter.programs import errors
 from swarmpy.model.drbd import SAFE_FILE_SYSTEMS
-
-if TYPE_CHECKING:
-    from swarmpy.features.replication.adapter.replicas import DrbdReplicas
+lazy from swarmpy.features.replication.adapter.records import Files, Record
+lazy from swarmpy.features.replication.adapter.replicas import DrbdReplicas
 
 
 class DrbdHost:
@@ -61,8 +59,6 @@ class DrbdHost:
         return min(map(file_system_type, directories), key=lambda name: name in SAFE_FILE_SYSTEMS)
 
     def _copy_directories(self) -> list[Path]:
-        from swarmpy.features.replication.adapter.records import Files, Record
-
         records = Files(self._state_dir / space.RECORDS, Record)
         return [Path(record.storage) for record in records.values.values()]
 
@@ -87,8 +83,6 @@ class DrbdHost:
     @cached_property
     def replicas(self) -> DrbdReplicas:
         """The node's copies."""
-        from swarmpy.features.replication.adapter.replicas import DrbdReplicas
-
         return DrbdReplicas(self._client, self._state_dir)
 
     async def replace(self, volume: str, source: Path, overwrite: bool) -> bool:

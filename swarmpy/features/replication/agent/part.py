@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -14,9 +14,7 @@ from swarmpy.model.objects import NodeDescription, ReplicaSupport
 from swarmpy.model.streams.replicas import SYNC, Assignments
 from swarmpy.ports import Channel
 from swarmpy.streams.calls import Handler, handle
-
-if TYPE_CHECKING:
-    from swarmpy.features.replication.agent.reconciler import Reconciler
+lazy from swarmpy.features.replication.agent.reconciler import Reconciler
 
 EXAMINE_INTERVAL = 20.0
 """Seconds between checks of the free space, or for a package that may have been installed."""
@@ -38,8 +36,6 @@ class ReplicationPart(AgentPart):
 
     @cached_property
     def _reconciler(self) -> Reconciler:
-        from swarmpy.features.replication.agent.reconciler import Reconciler
-
         return Reconciler(self._agent, self._host.replicas)
 
     def handlers(self) -> Iterable[Handler]:

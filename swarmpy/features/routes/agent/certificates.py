@@ -1,11 +1,7 @@
 """The routes' certificates on a node. They are never written to the agent's journal."""
 
-from typing import TYPE_CHECKING
-
 from swarmpy.model import messages as m
-
-if TYPE_CHECKING:
-    from swarmpy.model.routes import Certificates
+lazy from swarmpy.model.routes import Certificates
 
 
 class CertificateCache:
@@ -16,8 +12,6 @@ class CertificateCache:
 
     def update(self, message: m.RouteCertificates) -> Certificates | None:
         """Apply a message. Return all certificates if it is the last of a series."""
-        from swarmpy.model.routes import Certificates
-
         if message.reset:
             self._pems.clear()
         for host in message.removed:

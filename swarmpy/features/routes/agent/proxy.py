@@ -9,7 +9,6 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -30,11 +29,10 @@ from swarmpy.model.streams import route_health, traffic
 from swarmpy.model.streams.access_log import READ as ACCESS_LOG
 from swarmpy.streams.calls import Handler, answer, handle
 from swarmpy.streams.timers import coalesced
-
-if TYPE_CHECKING:
-    from swarmpy.features.routes.agent.health import HealthMonitor
-    from swarmpy.features.routes.agent.partition import PartitionDetector
-    from swarmpy.model.routes import Certificates, ProxyConfig
+lazy from swarmpy.features.routes.agent.health import HealthMonitor
+lazy from swarmpy.features.routes.agent.partition import PartitionDetector
+lazy from swarmpy.features.routes.plan.proxy import proxy_config
+lazy from swarmpy.model.routes import Certificates, ProxyConfig
 
 logger = logging.getLogger(__name__)
 
@@ -213,8 +211,6 @@ class RouteProxy(AgentPart):
             self._on_applied(seq, tuple(sorted(busy)), transferring=tuple(sorted(transferring)))
 
     def _config(self, table: NetworkTable) -> ProxyConfig:
-        from swarmpy.features.routes.plan.proxy import proxy_config
-
         lost = self._network.lost_peers
         if self._planned is None or self._planned[0] is not table or self._planned[1] != lost:
             self._planned = table, lost, proxy_config(table, self._certificates, self._agent.node_id, lost)
@@ -229,8 +225,6 @@ class RouteProxy(AgentPart):
 
     @cached_property
     def _health(self) -> HealthMonitor:
-        from swarmpy.features.routes.agent.health import HealthMonitor
-
         return HealthMonitor(self._health_changed)
 
     def _health_changed(self) -> None:
@@ -241,8 +235,6 @@ class RouteProxy(AgentPart):
 
     @cached_property
     def _partition(self) -> PartitionDetector:
-        from swarmpy.features.routes.agent.partition import PartitionDetector
-
         return PartitionDetector(self._agent)
 
     def _report(self, *problems: str) -> None:

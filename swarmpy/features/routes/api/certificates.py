@@ -12,6 +12,7 @@ from swarmpy.model.acme import DEFAULT_DIRECTORY
 from swarmpy.model.commands import UpdateAcme
 from swarmpy.model.objects import AcmeAccount
 from swarmpy.plan.access.roles import READ
+lazy from swarmpy.pki import server_certs
 
 
 class _Settings(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True, forbid_unknown_fields=True):
@@ -49,8 +50,6 @@ class CertificatesApi:
 
     async def update(self, request: web.Request) -> web.Response:
         """Change the settings that the body contains."""
-        from swarmpy.pki import server_certs
-
         settings = msgspec.structs.asdict(body.convert(_Settings, await body.read_required_object(request)))
         key = server_certs.new_key()
         request_id = self._context.request_id(request)

@@ -6,6 +6,8 @@ from swarmpy.api import render
 from swarmpy.api.context import ApiContext
 from swarmpy.api.router import Route
 from swarmpy.plan.access.roles import LOGS, READ
+lazy from swarmpy.features.routes.api import access_log
+lazy from swarmpy.features.routes.api import render as render_routes
 
 
 class RoutesApi:
@@ -23,13 +25,9 @@ class RoutesApi:
 
     async def logs(self, request: web.Request) -> web.StreamResponse:
         """Stream the access log."""
-        from swarmpy.features.routes.api import access_log
-
         return await access_log.stream(request, self._context.control())
 
     async def list_routes(self, _request: web.Request) -> web.Response:
         """List the routes."""
-        from swarmpy.features.routes.api import render as render_routes
-
         state = await self._context.control().read_state()
         return render.json_response({"routes": render_routes.routes(self._context.clock.now(), state)})

@@ -13,6 +13,8 @@ from swarmpy.cli.format.output import echo_lines, echo_verbatim, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
 from swarmpy.client.frames import read_lines
+lazy from swarmpy.cli.format.template import Template
+lazy from swarmpy.gotemplate.values import go_json
 
 Entry = dict[str, Any]
 _FIELDS = {
@@ -52,9 +54,6 @@ def logs(parsed: ParsedArgs) -> int:
 def _printer(format_: str) -> Callable[[Entry], None]:
     if not format_:
         return lambda entry: echo_lines([_format(entry)])
-    from swarmpy.cli.format.template import Template
-    from swarmpy.gotemplate.values import go_json
-
     if format_ == "json":
         return lambda entry: echo_verbatim(go_json(entry))
     template = Template(format_)

@@ -8,6 +8,7 @@ from swarmpy.manager.dispatcher.feed import SessionFeed
 from swarmpy.manager.dispatcher.session import Session
 from swarmpy.model import messages as m
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.routes.plan import certificates
 
 PEMS_PER_MESSAGE = 100
 
@@ -51,8 +52,6 @@ class CertificateFeed(SessionFeed):
 
 
 def _pems(state: ClusterState) -> dict[str, str]:
-    from swarmpy.features.routes.plan import certificates
-
     served = (certificates.served(state, item) for item in certificates.needed(state).values())
     return {item.host: item.chain + item.key for item in served if item is not None}
 

@@ -12,6 +12,7 @@ from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 from swarmpy.streams.calls import call_node
 from swarmpy.streams.fan_out import ask_each
+lazy from swarmpy.features.routes.plan import health
 
 logger = logging.getLogger(__name__)
 
@@ -45,8 +46,6 @@ def _has_work(state: ClusterState) -> bool:
 
 
 async def _judge(leader: LeaderContext, previous: dict[str, Report]) -> dict[str, Report]:
-    from swarmpy.features.routes.plan import health
-
     query = health.next_query(leader.state, previous)
     reports: dict[str, Report] = {}
 

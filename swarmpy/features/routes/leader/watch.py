@@ -5,6 +5,7 @@ from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
+lazy from swarmpy.features.routes.leader.certificates import CertificateIssuer
 
 
 def may_differ(before: ClusterState, after: ClusterState) -> bool:
@@ -30,6 +31,4 @@ async def issue_certificates(leader: LeaderContext, acme: Acme) -> None:
     """Wait for the first route, then run the issuer until cancelled."""
     with leader.watch(may_differ) as watch:
         await watch.wait_until(has_routes)
-        from swarmpy.features.routes.leader.certificates import CertificateIssuer
-
         await CertificateIssuer(leader, watch, acme).run()

@@ -1,7 +1,5 @@
 """Admission of the ACME settings and of routes' certificates, and checks of the secrets that they name."""
 
-from typing import TYPE_CHECKING
-
 from msgspec.structs import replace
 
 from swarmpy.model import acme
@@ -15,9 +13,9 @@ from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
-
-if TYPE_CHECKING:
-    from swarmpy.model.labels.routes import Route
+lazy from swarmpy.features.routes.plan.certificates import secret_name
+lazy from swarmpy.model.labels.routes import Route
+lazy from swarmpy.pki.server_certs import read_bundle
 
 
 def _update_acme(_now: int, state: ClusterState, command: c.UpdateAcme) -> Admitted:
@@ -133,8 +131,6 @@ def _hosts_using(state: ClusterState, secret: Secret) -> list[str]:
 
 
 def _secret_name(state: ClusterState, service: Service, route: Route) -> str:
-    from swarmpy.features.routes.plan.certificates import secret_name
-
     return secret_name(state, service, route)
 
 
@@ -146,8 +142,6 @@ def _check_provider(secret: Secret) -> None:
 
 
 def _check_bundle(secret: Secret, host: str) -> None:
-    from swarmpy.pki.server_certs import read_bundle
-
     try:
         read_bundle(secret.data, host)
     except CertificateError as error:

@@ -10,6 +10,7 @@ from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.orchestrator.enforcer import evict
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.routes.plan.replacement import is_serving, with_obstacles
 
 
 def record(_now: int, state: ClusterState, command: RecordRouteHealth) -> Admitted:
@@ -33,8 +34,6 @@ def record(_now: int, state: ClusterState, command: RecordRouteHealth) -> Admitt
 
 def _evict(state: ClusterState, health: RouteHealth) -> list[Change]:
     """Check the obstacles again: a sibling may have stopped since the leader's decision."""
-    from swarmpy.features.routes.plan.replacement import is_serving, with_obstacles
-
     *earlier, new = health.replacements
     service = state.services.get(health.id)
     task = state.tasks.get(new.task)

@@ -5,12 +5,11 @@ from collections.abc import Iterator
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.rules import Gauge
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.routes.plan import certificates
 
 
 def certificate_gauges(_wall: int, state: ClusterState) -> Iterator[Gauge]:
     """Yield the validity of each host's certificate, and whether it could not be issued."""
-    from swarmpy.features.routes.plan import certificates
-
     needed = [({"host": host}, item) for host, item in certificates.needed(state).items()]
     served = [(labels, one) for labels, item in needed if (one := certificates.served(state, item))]
     starts = ((labels, item.not_before / SECOND) for labels, item in served)

@@ -6,6 +6,8 @@ from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 from swarmpy.plan.problems.certificates import expiry_text, is_ending
 from swarmpy.plan.releases.history import stack_of
+lazy from swarmpy.features.routes.plan.certificate_status import certificate_status
+lazy from swarmpy.plan.lookup.routes import cluster_routes
 
 ORDER_DELAY = 10 * MINUTE
 """How long orders may fail before that is notified. A DNS record may still be on its way."""
@@ -15,9 +17,6 @@ def route_problems(facts: Facts) -> Iterator[Problem]:
     """Yield the hosts whose certificate is missing, expired, about to expire or not being renewed."""
     if not any(ROUTES_LABEL in service.spec for service in facts.state.services.rows.values()):
         return
-    from swarmpy.features.routes.plan.certificate_status import certificate_status
-    from swarmpy.plan.lookup.routes import cluster_routes
-
     for host, (service, route) in {item.route.host: item for item in cluster_routes(facts.state)}.items():
         status = certificate_status(facts.wall, facts.state, service, route)
         ending = bool(status.not_after) and is_ending(facts.wall, status.not_before, status.not_after)

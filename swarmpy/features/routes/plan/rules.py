@@ -15,19 +15,17 @@ from swarmpy.plan.explanation import Explanation
 from swarmpy.plan.releases import route_protection
 from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.routes.plan.explain import explain_route
+lazy from swarmpy.features.routes.plan.notes import route_notes
 
 
 def _notes(now: int, state: ClusterState, service: Service) -> Iterable[str]:
     if not service.view.routes:
         return ()
-    from swarmpy.features.routes.plan.notes import route_notes
-
     return route_notes(now, state, service)
 
 
 def _explain(now: int, state: ClusterState, reference: str, rules: Rules) -> Explanation | None:
-    from swarmpy.features.routes.plan.explain import explain_route
-
     return explain_route(now, state, reference, rules)
 
 

@@ -2,18 +2,17 @@
 
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE
 from swarmpy.model.restic import STORE_DIRECTORY
 from swarmpy.node import record
-
-if TYPE_CHECKING:
-    from swarmpy.adapters.docker.client import DockerClient
-    from swarmpy.features.snapshots.adapter.live_volumes.engine import EngineLiveVolumes
-    from swarmpy.features.snapshots.port.restic import Restic
-    from swarmpy.features.snapshots.port.store import StoredFiles
-    from swarmpy.ports import Disk
+lazy from swarmpy.adapters.docker.client import DockerClient
+lazy from swarmpy.features.snapshots.adapter.files import DirectoryFiles
+lazy from swarmpy.features.snapshots.adapter.live_volumes.engine import EngineLiveVolumes
+lazy from swarmpy.features.snapshots.adapter.restic import make_restic
+lazy from swarmpy.features.snapshots.port.restic import Restic
+lazy from swarmpy.features.snapshots.port.store import StoredFiles
+lazy from swarmpy.ports import Disk
 
 
 class SnapshotHost:
@@ -27,8 +26,6 @@ class SnapshotHost:
 
     def restic(self) -> Restic:
         """Return the restic program, with its cache in the state directory."""
-        from swarmpy.features.snapshots.adapter.restic import make_restic
-
         node_id = ""
         with suppress(OSError, ValueError):  # a node that is in no cluster only reads repositories
             if membership := record.load(self._disk):
@@ -37,14 +34,10 @@ class SnapshotHost:
 
     def live_volumes(self) -> EngineLiveVolumes:
         """Return the adapter that copies and freezes volumes in use."""
-        from swarmpy.features.snapshots.adapter.live_volumes.engine import EngineLiveVolumes
-
         return EngineLiveVolumes(self._client, self._socket, self._state_dir)
 
     def files(self) -> StoredFiles:
         """Return this node's part of the built-in repository."""
-        from swarmpy.features.snapshots.adapter.files import DirectoryFiles
-
         return DirectoryFiles(self._state_dir / STORE_DIRECTORY)
 
     async def thaw_abandoned(self) -> None:

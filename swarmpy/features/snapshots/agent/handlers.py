@@ -1,7 +1,6 @@
 """The handlers of the snapshot streams, which import their implementation at the first request."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.agent.volumes import with_cluster_errors
@@ -11,13 +10,12 @@ from swarmpy.model.streams import volumes as vs
 from swarmpy.model.streams.snapshot_store import STORE
 from swarmpy.ports import Channel
 from swarmpy.streams.calls import Handler, handle
-
-if TYPE_CHECKING:
-    from swarmpy.features.snapshots.agent.holder import Holder
-    from swarmpy.features.snapshots.agent.streams import SnapshotStreams
-    from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
-    from swarmpy.features.snapshots.port.restic import Restic
-    from swarmpy.features.snapshots.port.store import StoredFiles
+lazy from swarmpy.features.snapshots.agent.holder import Holder
+lazy from swarmpy.features.snapshots.agent.restore import restore_volume
+lazy from swarmpy.features.snapshots.agent.streams import SnapshotStreams
+lazy from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
+lazy from swarmpy.features.snapshots.port.restic import Restic
+lazy from swarmpy.features.snapshots.port.store import StoredFiles
 
 
 class SnapshotHandlers(AgentPart):
@@ -52,20 +50,14 @@ class SnapshotHandlers(AgentPart):
         ]
 
     def _streams(self) -> SnapshotStreams:
-        from swarmpy.features.snapshots.agent.streams import SnapshotStreams
-
         if self._loaded is None:
             self._loaded = SnapshotStreams(self._volumes, self._live_volumes(), self._restic())
         return self._loaded
 
     async def _store(self, channel: Channel, _request: Empty) -> None:
-        from swarmpy.features.snapshots.agent.holder import Holder
-
         if self._holder is None:
             self._holder = Holder(self._files(), self._agent.cluster_id, self._agent.clock)
         await self._holder.serve(channel)
 
     async def _restore_volume(self, channel: Channel, params: vs.RestoreParams) -> None:
-        from swarmpy.features.snapshots.agent.restore import restore_volume
-
         await restore_volume(self._volumes, self._live_volumes(), self._restic(), channel, params)

@@ -17,6 +17,11 @@ from swarmpy.model.snapshots import ResticSnapshot, host_of
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.releases.history import service_names
 from swarmpy.plan.volumes.saved import data_of, repositories
+lazy from swarmpy.features.snapshots.api import render as snapshots
+lazy from swarmpy.features.snapshots.api import settings
+lazy from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
+lazy from swarmpy.features.snapshots.plan.retention import erasure
+lazy from swarmpy.features.snapshots.streams.repository import manifests
 
 
 class SnapshotsApi:
@@ -52,8 +57,6 @@ class SnapshotsApi:
 
     async def configure(self, request: web.Request) -> web.Response:
         """Change the settings that the body contains."""
-        from swarmpy.features.snapshots.api import settings
-
         update = body.convert(settings.Update, await body.read_required_object(request))
         with plain_errors():
             result = await settings.configure(
@@ -63,8 +66,6 @@ class SnapshotsApi:
 
     async def disable(self, request: web.Request) -> web.Response:
         """Remove the settings. The repository is left as it is."""
-        from swarmpy.features.snapshots.api import settings
-
         with plain_errors():
             return render.json_response(
                 await settings.disable(self._context, self._context.request_id(request))
@@ -72,8 +73,6 @@ class SnapshotsApi:
 
     async def password(self, request: web.Request) -> web.Response:
         """Return the password of the built-in repository."""
-        from swarmpy.features.snapshots.api import settings
-
         with plain_errors():
             password = await settings.password(self._context)
         await audit(request)
@@ -99,8 +98,6 @@ class SnapshotsApi:
 
     async def erase(self, request: web.Request) -> web.Response:
         """Have the leader erase the snapshots of a removed volume. Returns at once."""
-        from swarmpy.features.snapshots.plan.retention import erasure
-
         name = request.match_info["id"]
         state = await self._context.control().read_state()
         with plain_errors():
@@ -119,8 +116,6 @@ class SnapshotsApi:
 
     async def inspect(self, request: web.Request) -> web.Response:
         """Return one of the recent snapshots or verifications."""
-        from swarmpy.features.snapshots.api import render as snapshots
-
         key = request.match_info["id"]
         item = (await self._context.unfiltered_control().read_state()).snapshots.get(key)
         user = restricted_user()
@@ -132,10 +127,6 @@ class SnapshotsApi:
 
     async def list_snapshots(self, request: web.Request) -> web.Response:
         """List the snapshots in the repository and the recent attempts. `error` says if it is unreachable."""
-        from swarmpy.features.snapshots.api import render as snapshots
-        from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
-        from swarmpy.features.snapshots.streams.repository import manifests
-
         state = await self._context.unfiltered_control().read_state()
         found: list[ResticSnapshot] = []
         problem = ""
@@ -163,8 +154,6 @@ class SnapshotsApi:
         return render.json_response(snapshots.for_deployer(state, user, reply) if user else reply)
 
     async def _settings(self) -> render.Json | None:
-        from swarmpy.features.snapshots.api import render as snapshots
-
         state = await self._context.unfiltered_control().read_state()
         settings = state.cluster.snapshots if state.cluster else None
         return snapshots.settings(self._context.clock.now(), state, settings) if settings else None

@@ -48,6 +48,7 @@ from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.restores import is_restoring, restore_of
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.snapshots.streams.cluster import load_images, load_state
 
 
 class RestoresApi:
@@ -169,8 +170,6 @@ class RestoresApi:
 
         Nothing is ever written to the repository.
         """
-        from swarmpy.features.snapshots.streams.cluster import load_state
-
         dry_run = body.strict_flag(request, "dry_run")
         output = Output(request, EVENTS)
         at = _time(request)
@@ -235,8 +234,6 @@ class RestoresApi:
     async def _load_images(
         self, repository: Repository, saved: SavedCluster, state: ClusterState, store: BlobStore, emit: Emit
     ) -> None:
-        from swarmpy.features.snapshots.streams.cluster import load_images
-
         wanted = images.blob_sizes(state.images)
         due = 0.0
 

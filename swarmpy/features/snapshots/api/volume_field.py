@@ -4,14 +4,13 @@ from typing import Any
 
 from swarmpy.plan.rules import VolumeField
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.snapshots.api.render import volumes
 
 
 def _last_good(now: int, state: ClusterState, is_admin: bool) -> dict[tuple[str, str], dict[str, Any]]:
     """Render each volume's last good snapshot. Only admins get the errors."""
     if state.cluster is None or state.cluster.snapshots is None:
         return {}
-    from swarmpy.features.snapshots.api.render import volumes
-
     hidden = {} if is_admin else {"error": ""}
     return {key: item | hidden for key, item in volumes(now, state).items()}
 

@@ -1,15 +1,17 @@
 """The leader's loops. They wait for work, so that a cluster without any never imports its code."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.plan.volumes.saved import is_restored
 from swarmpy.state.cluster_state import ClusterState
-
-if TYPE_CHECKING:
-    from swarmpy.features.images.port import BlobStore
-    from swarmpy.features.snapshots.port.restic import Restic
+lazy from swarmpy.features.images.port import BlobStore
+lazy from swarmpy.features.snapshots.leader.capture import Resources
+lazy from swarmpy.features.snapshots.leader.driver import SnapshotDriver
+lazy from swarmpy.features.snapshots.leader.keeper import StoreKeeper
+lazy from swarmpy.features.snapshots.leader.restorer import VolumeRestorer
+lazy from swarmpy.features.snapshots.leader.turns import Turns
+lazy from swarmpy.features.snapshots.port.restic import Restic
 
 
 def _has_work(state: ClusterState) -> bool:
@@ -24,10 +26,6 @@ async def take_snapshots(
     """Wait for the first data, request or configured repository, then run the driver until cancelled."""
     with leader.watch(lambda _old, new: _has_work(new)) as watch:
         await watch.wait_until(_has_work)
-    from swarmpy.features.snapshots.leader.capture import Resources
-    from swarmpy.features.snapshots.leader.driver import SnapshotDriver
-    from swarmpy.features.snapshots.leader.turns import Turns
-
     resources = Resources(
         leader.open_stream,
         restic().in_cluster(lambda: leader),
@@ -45,8 +43,6 @@ async def restore_volumes(leader: LeaderContext, restic: Callable[[], Restic]) -
     """Wait for the first restore, then run the restorer until cancelled."""
     with leader.watch(lambda _old, new: bool(new.restoring_volumes())) as watch:
         await watch.wait_until(lambda state: state.restoring_volumes())
-    from swarmpy.features.snapshots.leader.restorer import VolumeRestorer
-
     await VolumeRestorer(leader, lambda: restic().in_cluster(lambda: leader)).run()
 
 
@@ -54,6 +50,4 @@ async def keep_store(leader: LeaderContext) -> None:
     """Wait for the first files in the built-in repository, then look after them until cancelled."""
     with leader.watch(lambda old, new: old.snapshot_placements is not new.snapshot_placements) as watch:
         await watch.wait_until(lambda state: state.snapshot_placements or is_restored(state))
-    from swarmpy.features.snapshots.leader.keeper import StoreKeeper
-
     await StoreKeeper(leader).run()

@@ -5,14 +5,13 @@ from collections.abc import Iterator
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.rules import Gauge
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.snapshots.plan import status
 
 
 def snapshot_gauges(now: int, state: ClusterState) -> Iterator[Gauge]:
     """Yield nothing unless snapshots are configured. `now` is the wall-clock time (ns)."""
     if state.cluster is None or state.cluster.snapshots is None:
         return
-    from swarmpy.features.snapshots.plan import status
-
     complete = status.last_complete(state)
     last = status.latest(state)
     check = status.latest(state, verify=True)

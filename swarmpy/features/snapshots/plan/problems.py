@@ -7,6 +7,7 @@ from functools import partial
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
+lazy from swarmpy.features.snapshots.plan import status
 
 MAX_DETAIL_LENGTH = 500
 
@@ -16,8 +17,6 @@ def snapshot_problems(facts: Facts) -> Iterator[Problem]:
     state = facts.state
     if state.cluster is None or (settings := state.cluster.snapshots) is None:
         return
-    from swarmpy.features.snapshots.plan import status
-
     problem = partial(Problem, kind="snapshot", name="Snapshots", link="volumes", delay=0)
     last = status.latest(state)
     complete = status.last_complete(state)

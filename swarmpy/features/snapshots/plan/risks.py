@@ -3,16 +3,14 @@
 from collections.abc import Iterator
 from itertools import groupby
 from operator import itemgetter
-from typing import TYPE_CHECKING
 
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model.objects import SnapshotSettings
 from swarmpy.plan.problem_types import DAY, Facts, Problem
 from swarmpy.plan.scheduler.explain import format_bytes
 from swarmpy.plan.volumes.waits import listed
-
-if TYPE_CHECKING:
-    from swarmpy.features.snapshots.plan.status import Protection
+lazy from swarmpy.features.snapshots.plan.exclusion import excluded_names, recorded_data
+lazy from swarmpy.features.snapshots.plan.status import Protection, protections
 
 MAX_MANUAL_AGE = 7 * DAY
 """How long a snapshot is recent if there is no schedule to judge it by."""
@@ -22,9 +20,6 @@ _CREATE = "run 'swarmpy snapshot create'"
 
 def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
     """Yield one risk for each reason for which data has no recent snapshot."""
-    from swarmpy.features.snapshots.plan.exclusion import excluded_names, recorded_data
-    from swarmpy.features.snapshots.plan.status import protections
-
     state = facts.state
     found: list[tuple[str, str, str, int]] = []
     if (settings := settings_of(state)) is None:

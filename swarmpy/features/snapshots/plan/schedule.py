@@ -10,6 +10,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.problem_types import HOUR, MINUTE
 from swarmpy.plan.volumes.saved import Key, history, latest_stored, volume_entries
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.snapshots.plan.exclusion import excluded_names, recorded_data
 
 DEFAULT_FREEZE_TIMEOUT = 10 * SECOND
 UNASKED_FREEZE_TIMEOUT = 18 * SECOND // 10
@@ -49,8 +50,6 @@ def next_after(settings: SnapshotSettings, instant: int) -> int:
 
 def data_times(state: ClusterState, settings: SnapshotSettings) -> dict[Key, int]:
     """Return when each recorded volume that is not excluded can have its first snapshot."""
-    from swarmpy.features.snapshots.plan.exclusion import excluded_names, recorded_data
-
     records = [item for item in recorded_data(state) if "device" not in item.options]
     excluded = excluded_names(state, {item.name for item in records}, settings.exclude)
     return {

@@ -40,6 +40,8 @@ from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.kept_data import copy_ahead
+lazy from swarmpy.features.stacks.plan import access
+lazy from swarmpy.features.stacks.plan.obstacles import Obstacles
 
 MAX_BODY_BYTES = 32 * 1024 * 1024
 MAX_BUILDS = 1000
@@ -125,9 +127,6 @@ class StacksApi:
         return ports.without_private(await self._context.unfiltered_control().read_state(), stack)
 
     async def _prepare(self, user: User, stack: stacks.Stack, params: _DeployBody) -> stacks.Stack:
-        from swarmpy.features.stacks.plan import access
-        from swarmpy.features.stacks.plan.obstacles import Obstacles
-
         state = await self._context.unfiltered_control().read_state()
         return access.prepare(state, user, stack, Obstacles(stack.name, params.locations), params.builds)
 
@@ -140,8 +139,6 @@ class StacksApi:
         control = self._context.unfiltered_control()
         user = restricted_user()
         if user is not None:
-            from swarmpy.features.stacks.plan import access
-
             try:
                 stack = await self._prepare(user, stack, params)
             except stacks.StackError as error:

@@ -15,6 +15,9 @@ from swarmpy.features.images.cli.handlers import IMAGES, push_image
 from swarmpy.features.stacks.cli.handlers import list_stack_objects
 from swarmpy.model import platforms
 from swarmpy.model.labels import BUILT_LABEL
+lazy from swarmpy.features.images.cli import build_plan
+lazy from swarmpy.features.images.cli.build import EMULATION_HINT, NoEmulatorError, build_all
+lazy from swarmpy.features.images.cli.own_engine import engine_for
 
 PUSHED_LABEL = "io.swarmpy.image"
 REGISTRY_LABEL = "io.swarmpy.built-over"
@@ -27,10 +30,6 @@ Pins = dict[str, tuple[str, Any]]
 
 def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -> Built:
     """Build the stack's images on the Engine of `engine_for`, and return their names. Raises CommandError."""
-    from swarmpy.features.images.cli import build_plan
-    from swarmpy.features.images.cli.build import EMULATION_HINT, NoEmulatorError, build_all
-    from swarmpy.features.images.cli.own_engine import engine_for
-
     try:
         builds = sections.builds(project.model, name)
     except compose.ComposeError as error:

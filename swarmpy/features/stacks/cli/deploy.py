@@ -42,6 +42,7 @@ from swarmpy.features.stacks.cli.report import Step
 from swarmpy.features.stacks.cli.request import describe_stack
 from swarmpy.features.stacks.cli.warning_log import WarningLog
 from swarmpy.model.labels import ROUTES_LABEL
+lazy from swarmpy.cli.credentials import auth_header
 
 IMAGE_LABEL = "com.docker.stack.image"
 MAX_CONCURRENT_LOOKUPS = 8
@@ -369,8 +370,6 @@ def _container_spec(spec: Spec) -> Spec:
 
 
 def _registry_auth(services: list[Spec]) -> dict[str, str]:
-    from swarmpy.cli.credentials import auth_header
-
     headers = {
         image: auth_header(image) for image in {_container_spec(service)["Image"] for service in services}
     }

@@ -10,6 +10,7 @@ from swarmpy.api.router import Route
 from swarmpy.features.history.port.records import RecordStore
 from swarmpy.plan.access.roles import READ
 from swarmpy.ports import RpcTransport
+lazy from swarmpy.features.status.api.survey import Survey
 
 
 class OverviewApi:
@@ -28,7 +29,5 @@ class OverviewApi:
 
     async def overview(self, request: web.Request) -> web.Response:
         """Report on ?stack=, or on all that the user may see."""
-        from swarmpy.features.status.api.survey import Survey
-
         survey = Survey(self._context, request, self._records, self._transport())
         return render.json_response(await survey.report())

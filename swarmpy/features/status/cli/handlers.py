@@ -10,6 +10,7 @@ from swarmpy.cli.parser.help_text import terminal_width
 from swarmpy.client.api import DEFAULT_HOST, ApiError, Client, is_remote
 from swarmpy.client.errors import ConnectionLostError, DaemonUnreachableError, RequestTimeoutError
 from swarmpy.features.status.cli.screen import Json, format_report
+lazy from swarmpy.host.installation import STATE_DIR
 
 LOCAL_TIMEOUT = 8.0
 """Seconds for the answer. The daemon's own timeouts add up to 5 s."""
@@ -38,8 +39,6 @@ def _read(client: Client, stack: str) -> Json:
     try:
         report: Json = client.get("/swarmpy/v1/overview", stack=stack)
     except DaemonUnreachableError as error:
-        from swarmpy.host.installation import STATE_DIR
-
         if client.host == DEFAULT_HOST and not os.path.exists(STATE_DIR):
             detail = "create a cluster here, or reach yours with 'swarmpy -H ssh://USER@MANAGER status'"
             return _unknown("Not set up on this machine", detail, "sudo swarmpy init")

@@ -19,6 +19,7 @@ from swarmpy.model.kinds import USER
 from swarmpy.model.objects import Credential, User, UserRole
 from swarmpy.model.specs import SECOND
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.users import pki
 
 _Duration = Annotated[int, msgspec.Meta(ge=0, le=100 * 366 * 24 * 3600 * SECOND)]
 
@@ -156,8 +157,6 @@ class UsersApi:
         """Set the port, or replace the root and with it every credential. Replies as a GET does."""
         self._context.control()
         params = body.convert(_Listener, await body.read_required_object(request))
-        from swarmpy.features.users import pki
-
         cert, key = pki.create_root(self._context.clock.now())
         await self._submit(c.UpdateApi(port=params.port, rotate=params.rotate_root, cert=cert, key=key))
         return await self.inspect_listener(request)
@@ -184,8 +183,6 @@ class UsersApi:
 
     def _issue(self, state: ClusterState, name: str, host: str) -> tuple[tuple[Credential, ...], render.Json]:
         """Return new credentials as they are stored, and as the client gets them."""
-        from swarmpy.features.users import pki
-
         if (api := state.cluster.api if state.cluster else None) is None:
             raise HttpError(
                 400, "users need the API listener: turn it on with 'swarmpy swarm update --api-port 2376'"

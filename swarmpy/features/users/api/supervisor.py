@@ -3,16 +3,13 @@
 import asyncio
 from contextlib import suppress
 from contextvars import Context
-from typing import TYPE_CHECKING
 
 from swarmpy.api.context import ApiContext
 from swarmpy.api.listeners import Backend
 from swarmpy.features.users.api.settings import ListenerSettings
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
-
-if TYPE_CHECKING:
-    from swarmpy.features.users.api.listener import Listener
+lazy from swarmpy.features.users.api.listener import Listener
 
 
 class ListenerSupervisor:
@@ -48,8 +45,6 @@ class ListenerSupervisor:
             if self._listener is None:
                 if not api.port:
                     return ""
-                from swarmpy.features.users.api.listener import Listener
-
                 self._listener = Listener(self._context, control, self._backend, self._settings)
             await self._listener.reconcile(state, api)
             return self._listener.error

@@ -6,6 +6,8 @@ from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_ea
 from swarmpy.cli.output_file import open_output
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client, is_tcp, path_segment
+lazy from swarmpy.client.tcp import Address, parse_addresses
+lazy from swarmpy.features.users.cli.docker_context import write_context
 
 USERS = "/swarmpy/v1/users"
 _HEADERS = {
@@ -61,9 +63,6 @@ def _issue(parsed: ParsedArgs, path: str, body: Json) -> int:
         return 0
     if target in ("", "-"):
         raise CommandError("--docker-context needs the name of a file: stdout is for the token")
-    from swarmpy.client.tcp import Address, parse_addresses
-    from swarmpy.features.users.cli.docker_context import write_context
-
     in_use = parse_addresses(client.host)[0] if is_tcp(client.host) else None
     host = parsed.get_str("docker-host").strip("[]") or (in_use.host if in_use else _advertised(client))
     with open_output(target) as file:

@@ -7,14 +7,13 @@ from swarmpy.model.objects import StackGrants
 from swarmpy.plan.declaration import Admitted, Declaration
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.model import grants
 
 MAX_GRANTS = 200
 
 
 def update(_now: int, state: ClusterState, command: c.UpdateGrants) -> Admitted:
     """Add and remove grants. The stack need not exist. Raises ClusterError."""
-    from swarmpy.model import grants
-
     stack = command.stack
     check_stack_name(stack)
     found = state.grants.get(stack)

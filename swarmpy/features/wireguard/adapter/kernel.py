@@ -6,6 +6,8 @@ from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+lazy import pyroute2
+
 from swarmpy.adapters.linux.interfaces import has_interface
 from swarmpy.adapters.linux.iproute import iproute
 from swarmpy.features.wireguard.adapter.backend import KEEPALIVE_SECONDS, DeviceState, PeerChange
@@ -80,8 +82,6 @@ def _merge(known: ObservedPeer, entry: Any) -> ObservedPeer:
 
 @contextmanager
 def _socket() -> Generator[Any]:
-    import pyroute2  # on the worker thread, because it takes long
-
     try:
         with pyroute2.WireGuard() as wireguard:
             yield wireguard

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
 
 from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.agent.supervision import supervise
@@ -12,10 +11,8 @@ from swarmpy.model.calls import Empty
 from swarmpy.model.network.tunnels import REPORT, TunnelConfig, TunnelPeer, TunnelReport
 from swarmpy.ports import Channel
 from swarmpy.streams.calls import Handler, handle
-
-if TYPE_CHECKING:
-    from swarmpy.features.wireguard.agent.tunnels import TunnelReconciler
-    from swarmpy.features.wireguard.port import Tunnels
+lazy from swarmpy.features.wireguard.agent.tunnels import TunnelReconciler
+lazy from swarmpy.features.wireguard.port import Tunnels
 
 
 class TunnelSupervisor(AgentPart):
@@ -37,8 +34,6 @@ class TunnelSupervisor(AgentPart):
 
     def _open(self) -> TunnelReconciler:
         if self._reconciler is None:
-            from swarmpy.features.wireguard.agent.tunnels import TunnelReconciler
-
             agent = self._agent
             self._reconciler = TunnelReconciler(
                 self._open_port(), agent.disk, agent.clock, agent.entropy, self._report

@@ -17,6 +17,10 @@ from swarmpy.model.network.tunnels import TunnelConfig, TunnelReport
 from swarmpy.model.objects import Node
 from swarmpy.ports import RaftError
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.wireguard.leader.reports import follow_tunnels
+lazy from swarmpy.features.wireguard.plan import peers
+lazy from swarmpy.features.wireguard.plan.config import build
+lazy from swarmpy.features.wireguard.streams import ask_nodes
 
 logger = logging.getLogger(__name__)
 
@@ -41,9 +45,6 @@ class TunnelFeed(ManagerPart, SessionFeed):
         """Ask the nodes about their tunnels, if those carry the overlays."""
         if not (state.cluster and (settings := state.cluster.wireguard) and settings.active):
             return ()
-        from swarmpy.features.wireguard.plan import peers
-        from swarmpy.features.wireguard.streams import ask_nodes
-
         reports, _ = await ask_nodes(self._control, state)
         return sorted(peers.findings(state, reports, settings.port))
 
@@ -56,8 +57,6 @@ class TunnelFeed(ManagerPart, SessionFeed):
         """Add the node's tunnel configuration, which is cached until the cluster or any node changes."""
         if node is None or node.tunnel is None:
             return update
-        from swarmpy.features.wireguard.plan.config import build
-
         cluster, nodes = self._inputs
         if cluster is not state.cluster or nodes is not state.nodes:
             self._inputs = (state.cluster, state.nodes)
@@ -87,8 +86,6 @@ class TunnelFeed(ManagerPart, SessionFeed):
         while True:
             await self._reported.wait()
             self._reported.clear()
-            from swarmpy.features.wireguard.leader.reports import follow_tunnels
-
             try:
                 await follow_tunnels(leader, self._current_reports, self._reported)
             except RaftError:

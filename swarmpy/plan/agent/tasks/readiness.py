@@ -10,7 +10,7 @@ port that its image exposes, as a database does only after it has initialized.
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from swarmpy.model import status_text
 from swarmpy.model.lifecycle import TaskState
@@ -18,9 +18,7 @@ from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import Task
 from swarmpy.model.specs import SECOND, endpoint_view
 from swarmpy.model.syntax.durations import parse_duration
-
-if TYPE_CHECKING:
-    from swarmpy.model.labels.routes import Route
+lazy from swarmpy.model.labels.routes import Route, routes_of
 
 LABEL = "io.swarmpy.listen-wait"
 """Service label with the readiness timeout, as a duration such as 30s. 0s disables the wait."""
@@ -105,8 +103,6 @@ def served_routes(assigned: AssignedTask) -> list[Route]:
     """Return the routes that lead to the task."""
     if not endpoint_view(assigned.endpoint).routed:
         return []
-    from swarmpy.model.labels.routes import routes_of
-
     return [
         route for route in routes_of(assigned.service_labels) if not (route.redirect or route.maintenance)
     ]

@@ -11,6 +11,7 @@ from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import ApiError, Client
 from swarmpy.model import status_text
+lazy from swarmpy.cli.format.task_logs import last_log_lines
 
 Status = dict[str, Any]
 IsNew = Callable[[str, str], bool]
@@ -156,8 +157,6 @@ class OutcomeReporter:
             self._report(escape_control(text))
 
     def _report_task(self, client: Client, text: str, task_id: str, *, only_news: bool = False) -> None:
-        from swarmpy.cli.format.task_logs import last_log_lines
-
         lines = [] if task_id in self._logged_tasks else last_log_lines(client.host, task_id)
         self._logged_tasks.add(task_id)
         if only_news and lines[1:] in ([], self._last_log):

@@ -7,14 +7,13 @@ not used: it cannot replace a set in one step, list records over RFC 2136, or ke
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 from swarmpy.features.addresses.port.dns import DnsError
-
-if TYPE_CHECKING:
-    from swarmpy.features.addresses.adapter.dns.base import Records
-    from swarmpy.features.addresses.plan.dns_sets import RecordSet, RecordSets
-    from swarmpy.model.specs.dns_provider import DnsProvider
+lazy from swarmpy.features.addresses.adapter.dns import cloudflare, powerdns, rfc2136, route53
+lazy from swarmpy.features.addresses.adapter.dns.base import Records
+lazy from swarmpy.features.addresses.adapter.dns.health import probe
+lazy from swarmpy.features.addresses.plan.dns_sets import RecordSet, RecordSets
+lazy from swarmpy.model.specs.dns_provider import DnsProvider
 
 CALL_TIMEOUT = 20.0
 _MAX_REASON_LENGTH = 500
@@ -46,8 +45,6 @@ class DnsClient:
 
     async def probe(self, address: str, http_port: int, https_port: int) -> bool | None:
         """Request a node's health path."""
-        from swarmpy.features.addresses.adapter.dns.health import probe
-
         return await probe(address, http_port, https_port)
 
     @asynccontextmanager
@@ -69,8 +66,6 @@ class DnsClient:
 
 
 def _records(provider: DnsProvider, name: str) -> Records:
-    from swarmpy.features.addresses.adapter.dns import cloudflare, powerdns, rfc2136, route53
-
     kinds: dict[str, type[Records]] = {
         "cloudflare": cloudflare.CloudflareRecords,
         "ddns": rfc2136.Rfc2136Records,

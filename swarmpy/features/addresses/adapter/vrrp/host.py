@@ -4,6 +4,7 @@ import ipaddress
 from pathlib import Path
 
 from swarmpy.features.addresses.port.vrrp import Instance
+lazy from swarmpy.features.addresses.adapter.vrrp.instance import Keepalived
 
 DIRECTORY = Path("/run/swarmpy-addresses")
 """Has a directory for each instance, named after its address."""
@@ -21,6 +22,4 @@ class KeepalivedHost:
 
     def open(self, address: str) -> Instance:
         """Import and return the instance. Raises ValueError unless `address` is an IP address."""
-        from swarmpy.features.addresses.adapter.vrrp.instance import Keepalived
-
         return Keepalived(address, self._directory / str(ipaddress.ip_address(address)))

@@ -20,6 +20,7 @@ from swarmpy.features.routes.adapter.proxy.process import MasterProcess
 from swarmpy.features.routes.adapter.proxy.syntax import word
 from swarmpy.model.labels.routes import ANY_HOST
 from swarmpy.model.routes import Certificates
+lazy from swarmpy.pki import server_certs
 
 _INDEX = "certificates.json"
 _PLACEHOLDER = "placeholder.crt"
@@ -75,8 +76,6 @@ def with_placeholder(process: MasterProcess, stored: StoredCertificates) -> dict
     """
     path = process.directory / _PLACEHOLDER
     if not path.exists():
-        from swarmpy.pki import server_certs
-
         now = time.time_ns()
         bundle = server_certs.issue(
             *server_certs.create_ca("swarmpy placeholder", now), "placeholder.invalid", now

@@ -1,12 +1,9 @@
 """Loads the proxy's code when the node first needs it."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from swarmpy.features.routes.port.proxy import Proxy
-
-if TYPE_CHECKING:
-    from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
+lazy from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
 
 DIRECTORY = Path("/run/swarmpy-routes")
 """The proxy's directory. It is not below /run/swarmpy, which users mount into containers."""
@@ -24,7 +21,5 @@ class HAProxyHost:
 
     def open(self) -> Proxy:
         """Import and return the proxy."""
-        from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
-
         self.current = HAProxy(DIRECTORY)
         return self.current

@@ -30,6 +30,9 @@ from swarmpy.plan.orchestrator.slots import is_template_dirty, new_task, spec_pa
 from swarmpy.plan.volumes import kept
 from swarmpy.plan.volumes.homes import home_node_id
 from swarmpy.plan.volumes.mounts import node_name
+lazy from swarmpy.model.labels import routes
+lazy from swarmpy.model.labels.routes import NOT_HTTP
+lazy from swarmpy.plan.access.names import is_taken
 
 Spec = dict[str, Any]
 _ARCHITECTURE = "node.platform.arch"
@@ -181,8 +184,6 @@ def _aliases(draft: Draft, view: ServiceSpec, old: Service | None, keys: Optiona
         if (network.id, alias.name) in present:
             yield _Setting(title, edit, is_urgent=True)
             continue
-        from swarmpy.plan.access.names import is_taken
-
         obstacle = ""
         if is_taken(draft.state, draft.stack.name, network, alias.name):
             obstacle = f"a neighbour on network {network.name} already finds something else by that name"
@@ -252,8 +253,6 @@ def _route_ports(
 ) -> Iterator[_Setting]:
     if not keys.route_port:
         return
-    from swarmpy.model.labels.routes import NOT_HTTP
-
     old_routes = old.view.routes if old else ()
     before = {route.address: route for route in old_routes if not route.redirect}
     tasks = list(draft.state.tasks_of(old.id)) if old else []
@@ -276,8 +275,6 @@ def _route_ports(
 
 
 def _set_route_port(address: str, port: int, spec: Spec) -> None:
-    from swarmpy.model.labels import routes
-
     spec["Labels"][ROUTES_LABEL] = routes.format_routes(
         one._replace(port=port) if one.address == address else one for one in routes.routes_of(spec["Labels"])
     )

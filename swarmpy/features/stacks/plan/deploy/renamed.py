@@ -12,6 +12,7 @@ from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volumes.affinity import sharers
 from swarmpy.plan.volumes.mounts import task_volumes
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.plan.access.view import Visibility
 
 MAX_LISTED = 3
 
@@ -52,6 +53,4 @@ def _may_see(state: ClusterState, user: User | None, volume: str) -> bool:
     limited = restricted(user)
     if limited is None:
         return True
-    from swarmpy.plan.access.view import Visibility
-
     return Visibility(state, limited).sees_volume(volume)

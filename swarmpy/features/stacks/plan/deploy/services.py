@@ -29,6 +29,7 @@ from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import has_exhausted_restarts
 from swarmpy.plan.releases.data import is_undone
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.plan.access.specs import NET_RAW, keeps_net_raw_dropped
 
 _CONSTRAINTS = "TaskTemplate.Placement.Constraints"
 
@@ -192,12 +193,10 @@ def _update(draft: Draft, old: Service, spec: dict[str, Any], auth: str, placeme
     if any(port.host_ip for port in old.view.ports):  # a port without HostIP would otherwise keep its old one
         for port in spec.get("EndpointSpec", {}).get("Ports", ()):
             port.setdefault("HostIP", "")
-    if before.users.rows and restricted(draft.stack.user) is None and not draft.stack.exact_files:
-        from swarmpy.plan.access.specs import NET_RAW, keeps_net_raw_dropped
-
-        if keeps_net_raw_dropped(before, old, desired):
-            dropped = sorted([*desired.task_template.container.capability_drop, NET_RAW])
-            spec["TaskTemplate"].setdefault("ContainerSpec", {})["CapabilityDrop"] = dropped
+    is_by_admin = bool(before.users.rows) and restricted(draft.stack.user) is None
+    if is_by_admin and not draft.stack.exact_files and keeps_net_raw_dropped(before, old, desired):
+        dropped = sorted([*desired.task_template.container.capability_drop, NET_RAW])
+        spec["TaskTemplate"].setdefault("ContainerSpec", {})["CapabilityDrop"] = dropped
     command = c.UpdateService(service=old.id, version=old.version, spec=compact_json(spec), auth=auth)
     draft.admit("service", desired.name, "update", command)
     changed = draft.steps[-1].differences
