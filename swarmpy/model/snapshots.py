@@ -15,6 +15,7 @@ from typing import get_args
 
 import msgspec
 
+from swarmpy.model import ids
 from swarmpy.model.objects import Repository, SnapshotScope, VolumeUser
 from swarmpy.model.objects.snapshots import SnapshotReason
 from swarmpy.model.specs import SECOND
@@ -35,6 +36,7 @@ RESTIC_ID = re.compile(r"[0-9a-f]{64}")
 SCRATCH = "scratch"
 """The directory of the repositories that last for one test or restore."""
 _VOLUME_DIRECTORY = re.compile(r"volumes(/[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,254}){3}")
+_PART = re.compile(r"(\w+):(\w+):([0-9]{1,10}):([0-9]{1,19}):([^:]+):([01]):([^:]+)")
 
 
 def cluster_directory(cluster_id: str) -> str:
@@ -94,6 +96,44 @@ def process_name(node_id: str, token: str) -> str:
     return f"swarmpy-{node_id}-{token}"
 
 
+class Part(msgspec.Struct, frozen=True, kw_only=True, order=True):
+    """What a manifest's tag says of one of its entries, so that a listing need not read each manifest."""
+
+    snapshot_id: str
+    restic_id: str
+    """Both IDs are short."""
+    taken_at: int
+    """In ns, but whole seconds."""
+    size: int
+    node_id: str
+    in_use: bool
+    """Whether it was a slot's current data."""
+    name: str
+    """See `stored_name`."""
+
+    @property
+    def tag(self) -> str:
+        """The tag, which has the fields in their order."""
+        numbers = f"{self.taken_at // SECOND}:{self.size}"
+        return f"has={self.snapshot_id}:{self.restic_id}:{numbers}:{self.node_id}:{self.in_use:d}:{self.name}"
+
+    @classmethod
+    def parse(cls, value: str) -> Part | None:
+        """Return the part in a tag's value, or None if it has another form."""
+        if not (found := _PART.fullmatch(value)):
+            return None
+        snapshot_id, restic_id, seconds, size, node_id, in_use, name = found.groups()
+        return cls(
+            snapshot_id=snapshot_id,
+            restic_id=restic_id,
+            taken_at=int(seconds) * SECOND,
+            size=int(size),
+            node_id=node_id,
+            in_use=in_use == "1",
+            name=name,
+        )
+
+
 class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """An entry of a repository's listing. `time` is in ns since the epoch."""
 
@@ -117,6 +157,11 @@ class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             if separator:
                 found.setdefault(key, []).append(value)
         return found
+
+    @cached_property
+    def parts(self) -> tuple[Part, ...]:
+        """The entries of a manifest. One that was written before 0.9.0 shows none."""
+        return tuple(filter(None, map(Part.parse, self.values("has"))))
 
     @property
     def scope(self) -> SnapshotScope | None:
@@ -164,6 +209,19 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
     cost: int = 0
     """The CPU time (ns) that its node spent on it, if that may delay its next snapshot."""
 
+    @property
+    def part(self) -> Part:
+        """What the manifest's tags say of it."""
+        return Part(
+            snapshot_id=self.snapshot_id[: ids.SHORT_ID_LENGTH],
+            restic_id=self.restic_id[:SHORT_ID_LENGTH],
+            taken_at=self.taken_at // SECOND * SECOND,
+            size=self.size,
+            node_id=self.node_id,
+            in_use=bool(self.users),
+            name=stored_name(self.name),
+        )
+
 
 class SavedCluster(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster state and the pushed images in the repository."""
@@ -209,4 +267,6 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
         sizes = [one.size for one in self.volumes if one.snapshot_id == self.id]
         summary = "partial" if self.errors else "complete", f"volumes={len(sizes)}", f"size={sum(sizes)}"
         scope = self.scope.tags if self.scope else ()
-        return (*tags_of(MANIFEST, self.id), *summary, f"started={self.started_at // SECOND}", *scope, *uses)
+        started = f"started={self.started_at // SECOND}"
+        parts = (one.part.tag for one in self.volumes)
+        return (*tags_of(MANIFEST, self.id), *summary, started, *scope, *uses, *parts)

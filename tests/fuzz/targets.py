@@ -135,6 +135,7 @@ from swarmpy.model.network import tunnels
 from swarmpy.model.objects import Blob, Cluster, Image, Repository
 from swarmpy.model.route_probes import GRPC_HEALTH_PATH, Probe
 from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig
+from swarmpy.model.snapshots import Part
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
 from swarmpy.model.specs.dns_provider import read_dns_provider
 from swarmpy.model.streams import kept_logs
@@ -981,6 +982,13 @@ def task_archives(case: tuple[list[tuple[str, bytes, str]], bool]) -> None:
             task_archive.extract(io.BytesIO(data), f"{parent}/target", strip=int(case[1]), warn=str)
         assert {path.name for path in parent.iterdir()} <= {"kept", "target"}
         assert ((parent / "kept").read_text(), (parent / "kept").stat().st_nlink) == ("kept", 1)
+
+
+@target(st.lists(st.sampled_from(["0", "1", "17", "a", "", "9" * 20]) | st.text(), max_size=9).map(":".join))
+def manifest_parts(text: str) -> None:
+    """A manifest's tag is ignored, or is read again from the tag that it would get."""
+    if part := Part.parse(text):
+        assert Part.parse(part.tag.removeprefix("has=")) == part
 
 
 @cache

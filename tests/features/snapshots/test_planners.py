@@ -218,5 +218,6 @@ def test_no_command_restores_a_volume_from_a_snapshot_that_is_older_than_it():
     state = state_with(Service(id="db", name="shop_db", spec=spec_of("shop_db")), volume("old"))
     state = state.with_changes([Put(volume("new"))], state.version + 1, NOON + HOUR)
     runs = [Snapshot(id=f"s{hours}", restic_id="r", started_at=NOON + hours * HOUR) for hours in (0, 2)]
-    found = ways_back.of_stack(state, "shop", runs)
+    before_0_9 = ResticSnapshot(id="r", time=0, host="", tags=("complete",))
+    found = ways_back.StackWays(state, "shop").of(runs, {run.id: before_0_9 for run in runs})
     assert [[text.split()[-1] for text in found[run.id]] for run in runs] == [["old"], ["new", "old"]]

@@ -21,7 +21,6 @@ lazy from swarmpy.features.snapshots.api import render as snapshots
 lazy from swarmpy.features.snapshots.api import settings
 lazy from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
 lazy from swarmpy.features.snapshots.plan.retention import erasure
-lazy from swarmpy.features.snapshots.streams.repository import manifests
 
 
 class SnapshotsApi:
@@ -135,9 +134,9 @@ class SnapshotsApi:
             raise HttpError(404, NOT_CONFIGURED)
         for repository in repositories(state):
             try:
-                found += manifests(await self._restic().snapshots(repository, host_of(state.cluster.id)))
+                found += await self._restic().snapshots(repository, host_of(state.cluster.id))
             except IncompleteListingError as error:
-                found += manifests(error.readable)
+                found += error.readable
                 problem = str(error)
             except ResticError as error:
                 problem = str(error)

@@ -1,13 +1,13 @@
 """The JSON of snapshots, of their settings, and of a volume's protection. None of it has credentials."""
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from functools import cache, partial
 
 from swarmpy.api.render import Json, timestamp
 from swarmpy.features.snapshots.plan import schedule, status, ways_back
 from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings, User
 from swarmpy.model.restic import DEFAULT_VERIFY_WEEKS
-from swarmpy.model.snapshots import ResticSnapshot
+from swarmpy.model.snapshots import MANIFEST, ResticSnapshot, erased_ids
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.access.commands import owns_data
 from swarmpy.plan.volumes.saved import Key
@@ -80,22 +80,22 @@ def _scope(scope: SnapshotScope) -> Json:
     return {"reason": scope.reason, "stack": scope.stack, "release": scope.release or None, "volumes": names}
 
 
-def listing(state: ClusterState, manifests: Iterable[ResticSnapshot] | None, stack: str = "") -> list[Json]:
+def listing(state: ClusterState, found: Sequence[ResticSnapshot] | None, stack: str = "") -> list[Json]:
     """Render the recent runs and the manifests in the repository, oldest first. With `stack`, render only
     those with its data, and the `commands` that return to each.
 
-    `manifests` is None if the repository could not be read. Otherwise, runs whose manifest is gone are left
-    out.
+    `found` is the repository's listing, or None if it could not be read. With one, runs whose manifest is
+    gone are left out.
     """
     runs = {item.id: item for item in state.snapshots if not item.erases}
-    if manifests is not None:
-        stored = {"".join(item.values("snapshot")): item for item in manifests}
+    stored = {"".join(item.values("snapshot")): item for item in found or () if MANIFEST in item.tags}
+    if found is not None:
         runs = {key: item for key, item in runs.items() if not item.restic_id or key in stored}
         runs |= {key: _from_tags(key, item) for key, item in stored.items() if key not in runs}
     ordered = sorted(runs.values(), key=lambda one: one.started_at or one.requested_at)
     if not stack:
         return list(map(snapshot, ordered))
-    commands = ways_back.of_stack(state, stack, ordered)
+    commands = ways_back.StackWays(state, stack, erased_ids(found or ())).of(ordered, stored)
     return [snapshot(item) | {"commands": commands[item.id]} for item in ordered if item.id in commands]
 
 

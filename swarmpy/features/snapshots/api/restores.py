@@ -20,15 +20,15 @@ from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.moves import Emit
 from swarmpy.api.volumes.operations import PROGRESS_INTERVAL
 from swarmpy.features.images.port import BlobStore
+from swarmpy.features.snapshots.api.choice import Chooser
 from swarmpy.features.snapshots.api.repository import parse_repository
 from swarmpy.features.snapshots.api.volume_restores import (
     find_manifest,
-    find_own_manifest,
     restic_errors,
     run_request,
-    short_time,
     wait_until_stored,
 )
+from swarmpy.features.snapshots.plan.choice import Wanted, short_time
 from swarmpy.features.snapshots.plan.cluster_restore import Recovery, prepare
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.snapshots.port.store import StoredFiles
@@ -39,9 +39,8 @@ from swarmpy.model.objects import Repository, Volume
 from swarmpy.model.snapshots import Manifest, SavedCluster, SavedVolume, is_path
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import images
-from swarmpy.plan.access.commands import check_data, owns_data
+from swarmpy.plan.access.commands import check_data
 from swarmpy.plan.access.roles import DEPLOY
-from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.releases import data
 from swarmpy.plan.restore import DEFAULT_GRACE
 from swarmpy.plan.volume_lifecycle import sources
@@ -104,9 +103,8 @@ class RestoresApi:
         name = request.match_info["id"]
         query = request.query
         output = Output(request, EVENTS)
-        at = _time(request)
-        span = natural_number(request, "span", "a number of seconds") or 1
-        overwrite = body.strict_flag(request, "overwrite")
+        wanted = _wanted(request)
+        overwrite = wanted.overwrite
         new_name = query.get("as") or name
         if query.get("as") or not is_path(name):
             check_name(new_name)
@@ -117,18 +115,14 @@ class RestoresApi:
                 check_data(state, user, new_name)
                 if query.get("cluster"):
                     raise PermissionDenied("only an admin can restore from another cluster's snapshots")
-            cluster = require_cluster(state)
             target = lookup.node(state, query["node"]).id if query.get("node") else ""
-            with restic_errors():
-                cluster_id = query.get("cluster") or cluster.id
-                manifest = await find_own_manifest(self._restic(), state, cluster_id, at, span)
-            own = (one for one in manifest.volumes if owns_data(state, user, one.name))
-            manifest = replace(manifest, volumes=tuple(own))
+            chooser = Chooser(self._restic(), state, user, wanted)
+            manifest = await chooser.manifest()
             existing = catalog.Listing()
             if new_name != name:
                 existing = await catalog.list_nodes(control, state.nodes, new_name)
             state = await control.read_state()
-            entry = sources.choose_entry(state, manifest, name, source=query.get("from", ""), target=target)
+            entry = await chooser.entry(state, manifest, target)
             command = sources.request(
                 state,
                 manifest,
@@ -140,6 +134,7 @@ class RestoresApi:
                 found_on=[copy.node.id for copy in existing.copies],
             )
             commands = sources.with_remainder(state, manifest, command) if new_name == name else [command]
+            await chooser.check_exact(manifest, commands)
             if body.strict_flag(request, "no-snapshot"):
                 commands = list(map(_without_snapshot, commands))
             taken = short_time((entry.snapshot_id == manifest.id and manifest.started_at) or entry.taken_at)
@@ -256,6 +251,19 @@ class RestoresApi:
         if self._blobs is None:
             raise Unimplemented("this node cannot store images")
         return self._blobs
+
+
+def _wanted(request: web.Request) -> Wanted:
+    return Wanted(
+        name=request.match_info["id"],
+        at=_time(request),
+        span=natural_number(request, "span", "a number of seconds") or 1,
+        source=request.query.get("from", ""),
+        cluster=request.query.get("cluster", ""),
+        new_name=request.query.get("as", ""),
+        node=request.query.get("node", ""),
+        overwrite=body.strict_flag(request, "overwrite"),
+    )
 
 
 def _time(request: web.Request) -> int | str | None:

@@ -3,9 +3,9 @@
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from swarmpy.api import render
 from swarmpy.api.volumes.moves import POLL_INTERVAL, Emit
 from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
+from swarmpy.features.snapshots.plan.choice import short_time
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, Restic, ResticError
 from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
 from swarmpy.model.commands import RestoreVolumes
@@ -32,11 +32,6 @@ def restic_errors() -> Iterator[None]:
         yield
     except ResticError as error:
         raise FailedPrecondition(f"cannot read the repository: {error}") from None
-
-
-def short_time(at: int) -> str:
-    """Format a time (ns) to the second, as --at accepts it."""
-    return f"{render.timestamp(at)[:19]}Z"
 
 
 async def find_manifest(

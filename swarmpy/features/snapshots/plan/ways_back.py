@@ -1,12 +1,13 @@
 """The commands that return data to a snapshot, for clients to show."""
 
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping, Set
 
 from swarmpy.features.snapshots.plan.exclusion import excluded_names
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.objects import Snapshot
+from swarmpy.model.snapshots import ResticSnapshot, stored_name
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.releases import data, history
 from swarmpy.plan.volumes.mounts import node_name
@@ -14,51 +15,85 @@ from swarmpy.plan.volumes.saved import Key, data_of
 from swarmpy.state.cluster_state import ClusterState
 
 
-def restore_command(state: ClusterState, key: Key, snapshot_id: str = "") -> str:
-    """Return the command that gives a volume the data of a snapshot, by default of its latest."""
+def restore_command(state: ClusterState, key: Key, snapshot_id: str = "", holder: str = "") -> str:
+    """Return the command that gives a volume the data of a snapshot, by default of its latest.
+
+    `holder` is the ID of the node that has the volume now, if it was on the node of `key` then.
+    """
     name, node_id = key
-    words = ["--overwrite"] if is_reachable(state.nodes.get(node_id)) else []
+    words = ["--overwrite"] if is_reachable(state.nodes.get(holder or node_id)) else []
     if snapshot_id:
         words += ["--at", snapshot_id[:SHORT_ID_LENGTH]]
     return shlex.join(["swarmpy", "snapshot", "restore", *words, "--from", node_name(state, node_id), name])
 
 
-def of_stack(state: ClusterState, stack: str, snapshots: Iterable[Snapshot]) -> dict[str, list[str]]:
-    """Return by ID the snapshots with some of the stack's data, each with the commands that return to it.
+class StackWays:
+    """The commands for the snapshots of one stack. `erased` has the short IDs of erased restic snapshots."""
 
-    Only recent snapshots list their volumes. Any other of the whole cluster is taken to have those that are
-    not excluded, if they are older.
-    """
-    names = history.service_names(state, stack)
-    keys = list(data_of(state, names))
-    settings = settings_of(state)
-    excluded = excluded_names(state, {name for name, _ in keys}, settings.exclude if settings else ())
-    first = min((service.created_at for service in state.services if service.name in names), default=0)
-    found = {}
-    for snapshot in (one for one in snapshots if not one.verify and not 0 < one.started_at < first):
-        if snapshot.volumes:
-            stored = {one.name for one in snapshot.volumes if one.taken_at and not one.error}
-        elif snapshot.scope:
-            stored = {name for name, _ in snapshot.scope.volumes}
-        else:
-            copies = (one for name, _ in keys for one in state.volumes_named(name))
-            stored = {one.name for one in copies if one.created_at <= snapshot.started_at}
-            stored |= {one.path for one in state.bind_sources if one.created_at <= snapshot.started_at}
-            stored -= excluded
-        if own := [key for key in keys if key[0] in stored]:
-            found[snapshot.id] = _commands(state, stack, snapshot, own) if snapshot.restic_id else []
-    return found
+    def __init__(self, state: ClusterState, stack: str, erased: Set[str] = frozenset()) -> None:
+        self._state = state
+        self._stack = stack
+        self._erased = erased
+        self._services = history.service_names(state, stack)
+        self._keys = list(data_of(state, self._services))
+        self._names = {stored_name(name): name for name, _ in self._keys}
 
+    def of(self, runs: Iterable[Snapshot], manifests: Mapping[str, ResticSnapshot]) -> dict[str, list[str]]:
+        """Return by ID the runs that concern the stack's data, each with the commands that return to it."""
+        own = (one for one in self._state.services if one.name in self._services)
+        first = min((service.created_at for service in own), default=0)
+        found = {}
+        for run in (one for one in runs if not one.verify and not 0 < one.started_at < first):
+            manifest = manifests.get(run.id)
+            due = self._due(run)
+            stored = list(self._stored(run, manifest, due)) if manifest else []
+            if stored or due:
+                found[run.id] = self._commands(run, stored, due)
+        return found
 
-def _commands(state: ClusterState, stack: str, snapshot: Snapshot, keys: list[Key]) -> list[str]:
-    """Data from just before a release goes back together with the code that ran on it."""
-    scope = snapshot.scope
-    for release in history.releases_of(state, stack):
-        reason = "replaced" if release.data else "release"
-        if scope and (scope.reason, scope.stack, scope.release) == (reason, stack, release.number):
-            last = data.predecessor(state, release)
-            if last and data.may_change_data(state, release):
-                return [
-                    shlex.join(["swarmpy", "stack", "rollback", "--data", "--to", str(last.number), stack])
-                ]
-    return [restore_command(state, key, snapshot.id) for key in keys]
+    def _due(self, run: Snapshot) -> list[Key]:
+        """Return the stack's volumes that the run was to store: those of its scope, or else the older."""
+        if run.scope:
+            return [key for key in self._keys if any(key[0] == name for name, _ in run.scope.volumes)]
+        state = self._state
+        settings = settings_of(state)
+        copies = (one for name, _ in self._keys for one in state.volumes_named(name))
+        names = {one.name for one in copies if one.created_at <= run.started_at}
+        names |= {one.path for one in state.bind_sources if one.created_at <= run.started_at}
+        names -= excluded_names(state, names, settings.exclude if settings else ())
+        return [key for key in self._keys if key[0] in names]
+
+    def _stored(self, run: Snapshot, manifest: ResticSnapshot, due: list[Key]) -> Iterator[Key]:
+        """Yield the stack's volumes that the run itself stored, each with the node that had it then."""
+        if not manifest.parts:  # before 0.9.0
+            if "complete" in manifest.tags and self._erased.isdisjoint(manifest.values("uses")):
+                yield from due
+            return
+        for part in manifest.parts:
+            key = self._names.get(part.name, ""), part.node_id
+            is_own = key in self._keys or (key[0] and part.in_use)
+            if is_own and run.id.startswith(part.snapshot_id) and part.restic_id not in self._erased:
+                yield key
+
+    def _commands(self, run: Snapshot, stored: list[Key], due: list[Key]) -> list[str]:
+        is_whole = run.state == "complete" and {name for name, _ in stored} >= {name for name, _ in due}
+        if is_whole and (rollback := self._rollback(run)):
+            return [rollback]
+        holders = dict(self._keys)
+        return [
+            restore_command(self._state, key, run.id, "" if key in self._keys else holders[key[0]])
+            for key in stored
+        ]
+
+    def _rollback(self, run: Snapshot) -> str:
+        """Data from just before a release goes back together with the code that ran on it."""
+        scope = run.scope
+        for release in history.releases_of(self._state, self._stack):
+            reason = "replaced" if release.data else "release"
+            if scope and (scope.reason, scope.stack, scope.release) == (reason, self._stack, release.number):
+                return (
+                    data.undo_command(self._state, release)
+                    if data.may_change_data(self._state, release)
+                    else ""
+                )
+        return ""

@@ -1,0 +1,110 @@
+"""Finds the data that a request to restore a volume names, in the repositories."""
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.api.volume_restores import find_own_manifest, restic_errors
+from swarmpy.features.snapshots.plan import choice
+from swarmpy.features.snapshots.plan.choice import Wanted
+from swarmpy.features.snapshots.port.restic import Restic, ResticError
+from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
+from swarmpy.model.commands import RestoreVolumes
+from swarmpy.model.errors import NotFound
+from swarmpy.model.ids import SHORT_ID_LENGTH
+from swarmpy.model.objects import Repository, User
+from swarmpy.model.snapshots import (
+    REPLACED,
+    Manifest,
+    Part,
+    ResticSnapshot,
+    SavedVolume,
+    erased_ids,
+    host_of,
+    stored_name,
+)
+from swarmpy.plan.access.commands import owns_data
+from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.volume_lifecycle import sources
+from swarmpy.plan.volumes.saved import repositories
+from swarmpy.state.cluster_state import ClusterState
+
+
+class Chooser:
+    """Serves one request. `user` is None for an admin. All methods raise ClusterError."""
+
+    def __init__(self, restic: Restic, state: ClusterState, user: User | None, wanted: Wanted) -> None:
+        self._restic = restic
+        self._state = state
+        self._user = user
+        self._wanted = wanted
+        self._cluster_id = wanted.cluster or require_cluster(state).id
+
+    async def manifest(self) -> Manifest:
+        """Return the manifest that the request means, with only the entries that the user may restore."""
+        at = self._wanted.at
+        with restic_errors():
+            try:
+                found = await find_own_manifest(
+                    self._restic, self._state, self._cluster_id, at, self._wanted.span
+                )
+            except NotFound:
+                repeating = await self._repeating(at) if isinstance(at, str) else None
+                if repeating is None:
+                    raise
+                found = repeating
+        own = (one for one in found.volumes if owns_data(self._state, self._user, one.name))
+        return replace(found, volumes=tuple(own))
+
+    async def entry(self, state: ClusterState, manifest: Manifest, target: str) -> SavedVolume:
+        """Return the manifest's entry for the volume, which goes to the node with the ID `target`, if any."""
+        wanted = self._wanted
+        try:
+            return sources.choose_entry(state, manifest, wanted.name, source=wanted.source, target=target)
+        except NotFound as error:
+            parts = [one for one in await self._parts() if one.name == stored_name(wanted.name)]
+            if not parts:
+                raise
+            raise NotFound(
+                f"snapshot {manifest.id[:SHORT_ID_LENGTH]} has no volume {wanted.name}. "
+                f"{choice.nearest(state, wanted, manifest, parts)}"
+            ) from error
+
+    async def check_exact(self, manifest: Manifest, commands: Sequence[RestoreVolumes]) -> None:
+        """Refuse commands that would restore other data than the request names."""
+        restored = {restore.snapshot for command in commands for restore in command.restores.values()}
+        for entry in (one for one in manifest.volumes if one.restic_id in restored):
+            if choice.is_inexact(self._wanted, manifest, entry):
+                parts = await self._parts(entry)
+                raise choice.refusal(self._state, self._wanted, manifest, entry, parts)
+
+    async def _listings(self) -> list[tuple[Repository, list[ResticSnapshot]]]:
+        """List the repositories that answer. The request's own manifest was looked for in all."""
+        found = []
+        for repository in repositories(self._state):
+            try:
+                listing = await tolerant_listing(self._restic, repository, host_of(self._cluster_id))
+            except ResticError:
+                continue
+            found.append((repository, listing))
+        return found
+
+    async def _repeating(self, key: str) -> Manifest | None:
+        """Return the last manifest that repeats the volume's entry of a snapshot that has expired."""
+        name = stored_name(self._wanted.name)
+        for repository, listing in await self._listings():
+            for item in reversed(manifests(listing)):
+                if any((one.name, one.snapshot_id) == (name, key[:SHORT_ID_LENGTH]) for one in item.parts):
+                    manifest = await read_manifest(self._restic, repository, item.id)
+                    return manifest.without(erased_ids(listing))
+        return None
+
+    async def _parts(self, *known: SavedVolume) -> list[Part]:
+        """Return the parts that can be restored. Manifests before 0.9.0 tell only of the `known` entries."""
+        found = set[Part]()
+        for _, listing in await self._listings():
+            erased = erased_ids(listing)
+            for item in (one for one in manifests(listing) if REPLACED not in one.tags):
+                own = (one.part for one in known if one.snapshot_id in item.values("snapshot"))
+                found.update(one for one in (*item.parts, *own) if one.restic_id not in erased)
+        return sorted(found)
