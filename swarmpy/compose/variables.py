@@ -69,7 +69,7 @@ def lost_variables(
     specs = {spec["Name"]: spec for spec in stack.services if spec["Name"] in deployed}
     found: dict[str, tuple[str, set[str]]] = {}
     for use in (use for use in project.variables if specs and not use.is_set):
-        owner, key = _owner(use.path, [*project.model["services"], *project.inactive_names])
+        owner, key = owner_of(use.path, [*project.model["services"], *project.inactive_names])
         if owner in project.inactive_names:
             continue
         candidates = {scope.service_name(owner)} & specs.keys() if owner else set(specs)
@@ -84,7 +84,7 @@ def lost_variables(
     return [LostVariable(name, where, tuple(sorted(users))) for name, (where, users) in sorted(found.items())]
 
 
-def _owner(path: str, services: list[str]) -> tuple[str, str]:
+def owner_of(path: str, services: list[str]) -> tuple[str, str]:
     """Split a value's path into its service, or "" if that is none of `services`, and its key there."""
     for name in sorted(services, key=len, reverse=True):  # a name may contain dots
         if match := re.match(rf"services\.{re.escape(name)}\.([\w-]+)", path):
@@ -100,10 +100,10 @@ def _loses(use: VariableUse, key: str, old: Json, new: Json) -> bool:
         return bool(before.get(use.name)) and not after.get(use.name)
     if key in _FIELDS:
         return _lacks_part(_text(new, _FIELDS[key]), _text(old, _FIELDS[key]))
-    return any(_lacks_part(after[name], before.get(name, "")) for name in _holders(use, key, after))
+    return any(_lacks_part(after[name], before.get(name, "")) for name in holders(use, key, after))
 
 
-def _holders(use: VariableUse, key: str, environment: Mapping[str, str]) -> list[str]:
+def holders(use: VariableUse, key: str, environment: Mapping[str, str]) -> list[str]:
     """Return the container's variables that may have been written as the use's interpolated text."""
     entries = environment.items() if key in ("environment", "") else ()
     names = [name for name, value in entries if use.text in (value, f"{name}={value}")]

@@ -1,7 +1,8 @@
 """Which API a task gets when it bind-mounts the Docker socket or the daemon's own.
 
 The Engine is in no swarm, so tools such as Traefik would find no services on its socket. A container label
-chooses between swarmpy's API (the default), a read-only part of it, and the Engine's own socket.
+chooses between swarmpy's API, a read-only part of it, and the Engine's own socket. Without the label a task
+gets the whole API, so admission adds it to a service that mounts the socket read-only.
 """
 
 import posixpath
@@ -21,6 +22,19 @@ LISTENER_NAME = "task-api"
 def access_mode(container: ContainerSpec) -> str:
     """Return the value of the container's label, or the default."""
     return container.labels.get(LABEL, CLUSTER)
+
+
+def needs_read_only_label(old: ContainerSpec | None, new: ContainerSpec) -> bool:
+    """Return whether admission labels a container that is created, or changed from `old`.
+
+    One that was stored without the label, by a version before 0.9.0, keeps the whole API.
+    """
+    return _is_unlabelled_reader(new) and not (old and _is_unlabelled_reader(old))
+
+
+def _is_unlabelled_reader(container: ContainerSpec) -> bool:
+    flags = {mount.read_only for mount in container.mounts if is_docker_socket(mount)}
+    return flags == {True} and LABEL not in container.labels
 
 
 def is_docker_socket(mount: Mount) -> bool:

@@ -2,6 +2,8 @@
 
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from tests import postgres
@@ -33,6 +35,16 @@ done
 """
 
 
+@contextmanager
+def granted_port(cluster: Cluster) -> Iterator[None]:
+    """Let a deployment of the stack publish the database's port, which then stays open."""
+    cluster.swarmpy("grant", "add", "app", "port=5432")
+    try:
+        yield
+    finally:
+        cluster.swarmpy("grant", "rm", "app", "port=5432")
+
+
 class Database:
     """The stack, and a client on the lab's client machine that writes through the routing mesh."""
 
@@ -47,7 +59,10 @@ class Database:
         file.write_text(
             COMPOSE.format(image=self.image, release=self.release, data=postgres.DATA, order=order)
         )
-        done = self.cluster.swarmpy("stack", "deploy", "--detach=false", "-c", str(file), "app", seconds=120)
+        with granted_port(self.cluster):
+            done = self.cluster.swarmpy(
+                "stack", "deploy", "--detach=false", "-c", str(file), "app", seconds=120
+            )
         return done.stdout + done.stderr
 
     def start_client(self) -> subprocess.Popen:

@@ -13,7 +13,7 @@ import pytest
 from swarmpy.lab.layout import CLIENT
 from tests import postgres
 from tests.e2e.cluster import wait_until
-from tests.e2e.database import Database
+from tests.e2e.database import Database, granted_port
 from tests.e2e.private_labs import new_lab
 from tests.e2e.stacks import write
 from tests.e2e.traffic import wait_for_response
@@ -181,7 +181,8 @@ def test_application_is_served_again_from_the_repository_and_its_password(reposi
         db = Database(cluster, tmp_path)
         cluster.swarmpy("swarm", "update", "--autolock", "--dispatcher-heartbeat", "60s")
         deploy = ("stack", "deploy", "--build", "--detach=false", "-c", write(tmp_path / "source", PROJECT))
-        cluster.swarmpy(*deploy, "app", seconds=240)
+        with granted_port(cluster):
+            cluster.swarmpy(*deploy, "app", seconds=240)
         for node in ("m1", "w1", "w2"):
             [container] = cluster.container_ids("app_web", node)
             cluster.engine("exec", container, "sh", "-c", f"echo {node} >/uploads/origin", node=node)

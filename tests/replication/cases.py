@@ -47,6 +47,7 @@ FAULTS = "/sys/module/drbd/parameters"
 def deploy(node: Node, size: str | None) -> None:
     options = f"x-replicated: {{size: {size}}}" if size else ""
     stack = STACK.format(image=IMAGE, password=PASSWORD, data=postgres.DATA, options=options)
+    node.run("swarmpy grant add site port=5432")
     node.run(
         f"cat >/run/stack.yml <<'END'{stack}END\nswarmpy stack deploy -d --resolve-image never -c /run/stack.yml site"
     )

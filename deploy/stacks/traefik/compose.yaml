@@ -16,8 +16,6 @@ services:
       - proxy
     volumes:
       - /var/run/docker.sock:/var/run/docker.sock:ro
-    labels:
-      io.swarmpy.docker-socket: read-only
     deploy:
       placement:
         constraints:

@@ -15,7 +15,7 @@ from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.forward import forward_to_engine, to_response
 from swarmpy.api.router import Request, Router
 from swarmpy.model import decoding
-from swarmpy.plan.api_socket import LABEL, READ_ONLY
+from swarmpy.plan.api_socket import CLUSTER, LABEL, READ_ONLY
 
 _ID = r"[A-Za-z0-9][A-Za-z0-9_.-]*"
 _ALLOWED_PATHS = re.compile(
@@ -39,7 +39,8 @@ class ReadOnlyApi:
             raise HttpError(
                 403,
                 f"this request is not allowed, because the task has the label {LABEL}={READ_ONLY}: it may "
-                "list and inspect services, tasks, nodes, networks and containers, and read events",
+                "list and inspect services, tasks, nodes, networks and containers, and read events. For "
+                f"control of the whole cluster, give its service the container label {LABEL}={CLUSTER}",
             )
         if allowed["route"] == "version":
             return to_response(await forward_to_engine(self._context, request, path="/version"))

@@ -263,8 +263,8 @@ def _mounts(subject: Subject, spec: container.ContainerSpec) -> Iterator[Grant |
             yield Need("", bind_grant(spec, mount), objection=objection)
         elif api_socket.is_docker_socket(mount) and api_socket.access_mode(spec) != api_socket.READ_ONLY:
             objection = (
-                "would make the stack root on the nodes, through the Docker socket, even with `:ro`. If "
-                "routes replace this service, leave it out with `profiles: [local]`. If it only reads, "
+                "would make the stack root on the nodes, through the Docker socket. If routes replace "
+                "this service, leave it out with `profiles: [local]`. If it only reads, "
                 f"label it {api_socket.LABEL}={api_socket.READ_ONLY}"
             )
             yield Need("", bind_grant(spec, mount), objection=objection)
@@ -406,11 +406,17 @@ def _count(number: int) -> list[Grant]:
     return [Grant("replicas", str(number))] if number > DEFAULT_REPLICAS else []
 
 
+def database_listener(spec: service.ServiceSpec, target: int) -> str:
+    """Return the database or other store that is probably behind a container's port, or ""."""
+    image = repository_of(spec.task_template.container.image)
+    store = "a data store" if image.rpartition("/")[2] in databases.OTHER_STORES else ""
+    return databases.listening_on(target, image) or store
+
+
 def private_listener(spec: service.ServiceSpec, target: int) -> str:
     """Return the database or developer's tool that is probably behind a container's port, or ""."""
     image = repository_of(spec.task_template.container.image)
-    store = "a data store" if image.rpartition("/")[2] in databases.OTHER_STORES else ""
-    return databases.listening_on(target, image) or developer_tools.listening_on(target, image) or store
+    return database_listener(spec, target) or developer_tools.listening_on(target, image)
 
 
 def _objection_to_port(spec: service.ServiceSpec, target: int, protocol: str) -> str:

@@ -24,6 +24,7 @@ from swarmpy.model.specs import FileSpec, NetworkSpec, ServiceSpec, TaskTemplate
 from swarmpy.plan.access import fields, followed_routes
 from swarmpy.plan.access.fields import Need
 from swarmpy.plan.access.ownership import Owner, specs_of, stack_of
+from swarmpy.plan.admission.api_socket import as_admitted
 from swarmpy.plan.releases.specs import text_of
 from swarmpy.plan.volumes.anonymous import without_names
 from swarmpy.state.cluster_state import ClusterState
@@ -139,7 +140,7 @@ def service_needs(
         )
     given = followed_routes.authorized(state, user, stack)
     _check_catch_all(old, spec, given)
-    needed = [need for need in _needs(owner, spec) if need.grant not in declared]
+    needed = [need for need in _needs(owner, as_admitted(spec, old)) if need.grant not in declared]
     needed = [need for need in needed if not any(fields.is_for_route(need, route) for route in given)]
     present = _needs(owner, old.view) if old and needed else []
     kept = [need for need in needed if any(_includes(one, need) for one in present)]

@@ -25,6 +25,7 @@ from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
 from swarmpy.plan.admission import (
+    api_socket,
     autoscale,
     cron,
     dependencies,
@@ -59,6 +60,7 @@ _MODES = {"Replicated", "Global", "ReplicatedJob", "GlobalJob"}
 def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
     """Admit POST /services/create at cluster time `now` (ns). Raises ClusterError."""
     raw = normalise(parse_spec(command.spec), command.fallback_name)
+    api_socket.set_label(raw, None)
     image_references.pin(state, raw)
     text, spec = _validate(state, raw)
     limits.check(state, None, spec)
@@ -84,6 +86,7 @@ def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
     obstacles.check(state, None, service)
     replicated.check(state, None, service)
     created = Put(holds.hold_start(now, service), "service create")
+    warnings += api_socket.warnings(None, service, command.spec)
     return [created], Result(id=service.id, warnings=warnings + service_warnings(state, None, service))
 
 
@@ -103,6 +106,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
             id=service.id, warnings=service_warnings(state, service, rolled_back)
         )
     updated, warnings = apply_update(now, state, service, command)
+    warnings += api_socket.warnings(service, updated, command.spec)
     updated = shared.infer(state, service, updated)
     autoscale.check_not_scaling(service, updated, command)
     obstacles.check(state, service.requested, updated)
@@ -173,6 +177,7 @@ def _read_update(
     latest = service.requested
     preserve_port_extensions(raw, latest)
     drop_stale_platforms(raw, latest)
+    api_socket.set_label(raw, service)
     image_references.pin(state, raw, latest.view.task_template.container.image)
     text, spec = _validate(state, raw)
     if spec.mode.api_name != service.view.mode.api_name:

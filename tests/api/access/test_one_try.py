@@ -54,9 +54,9 @@ async def test_the_second_try_succeeds(team: Team) -> None:
     assert "port 15432 is not published, as it would expose PostgreSQL" in output
 
 
-async def test_a_database_port_alone_gets_no_command(team: Team) -> None:
-    _, output = await team.deploy_file("swarmpy", team.ci, "services: {db: {image: a, ports: ['6379:6379']}}")
-    assert "Redis on the internet" in output
+async def test_a_debuggers_port_alone_gets_no_command(team: Team) -> None:
+    _, output = await team.deploy_file("swarmpy", team.ci, "services: {db: {image: a, ports: ['9229:9229']}}")
+    assert "debugger on the internet" in output
     assert "grant add" not in output
 
 
@@ -119,7 +119,7 @@ async def test_a_starters_own_proxy_is_not_advised_to_become_root(team: Team) ->
     text = """
 services:
   web: {image: app, x-routes: ["shop.example.com,port=80"]}
-  proxy: {image: traefik, volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"]}
+  proxy: {image: traefik, volumes: ["/var/run/docker.sock:/var/run/docker.sock"]}
 """
     _, output = await team.deploy_file("swarmpy", team.ci, text)
     assert "grant add shop host=shop.example.com\n" in output
@@ -127,6 +127,8 @@ services:
     await team.run("swarmpy", team.admin, "grant", "add", "shop", "host=shop.example.com")
     labelled = text.replace("traefik,", "traefik, labels: [io.swarmpy.docker-socket=read-only],")
     _, output = await team.deploy_file("swarmpy", team.ci, labelled)
+    assert "grant add shop docker-socket\n" in output
+    _, output = await team.deploy_file("swarmpy", team.ci, text.replace('sock"]', 'sock:ro"]'))
     assert "grant add shop docker-socket\n" in output
     code, output = await team.deploy_file(
         "swarmpy", team.ci, text.replace("traefik,", "traefik, profiles: [local],")

@@ -52,7 +52,9 @@ def test_a_port_that_was_left_out_stays_closed_until_it_is_granted(commits, is_s
 
 
 def test_a_port_that_is_open_stays_open(commits):
+    commits.grant("port=0")
     commits.push(SHOP)
+    commits.grant()
     commits.follow("web=shop.test")
     commits.push()
     commits.follow(removed=["shop.test"])

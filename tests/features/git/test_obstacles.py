@@ -24,13 +24,12 @@ networks: {edge: {external: true}, data: {external: true}, own: {}}
 
 def test_one_try_names_all_grants_external_networks_and_socket_mounts(commits):
     lines = commits.push(LACKING, "failed").splitlines()
-    assert [line.split(": ")[1] for line in lines if "Docker socket" in line] == [
-        "service s_proxy",
-        "service s_watch",
+    assert [line.split(": ")[1] for line in lines if "through the Docker socket" in line] == [
+        "service s_proxy"
     ]
     assert [line.split()[-1] for line in lines if "not found" in line] == ["edge'", "data'"]
     granted = lines[-1].partition("grant add s ")[2].split()
-    assert sorted(granted) == ["capability=NET_ADMIN", "network=data", "network=edge"]
+    assert sorted(granted) == ["capability=NET_ADMIN", "docker-socket", "network=data", "network=edge"]
 
 
 def test_one_command_has_the_grants_of_builds_and_services_but_no_stand_in():

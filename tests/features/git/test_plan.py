@@ -180,6 +180,7 @@ def test_previews_are_limited_and_end_with_their_branch():
     assert h.previews() == {"feature/a": True, "feature/b": False, "feature/cart": False}
     assert h.state.grants[CART].grants == ("host=feature-cart.preview.test",)
     h.submit(c.UnfollowStack(stack="shop"))
+    h.submit(c.UnfollowStack(stack="shop", forget=True))
     for preview in list(h.state.follows):
         h.submit(c.ForgetPreview(stack=preview.id))
     assert not [*h.state.follows, *h.state.builds, *h.state.users, *h.state.grants]

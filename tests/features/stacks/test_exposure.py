@@ -47,8 +47,10 @@ async def test_private_ports_stay_closed_until_the_advice_is_followed(rig, deplo
 @pytest.mark.parametrize(
     ("files", "expected"),
     [
-        ([UNROUTED], {2222, 6379, 8080}),
-        ([UNROUTED, SHOP], {2222, 6379, 8080}),
+        ([UNROUTED], {2222, 8080}),
+        ([UNROUTED.replace("redis:7", "own:1")], {2222, 8080}),
+        ([UNROUTED.replace("redis:7", "adminer:5").replace(":6379", ":80")], {2222, 6379, 8080}),
+        ([UNROUTED.replace("redis:7", "own:1").replace(":6379", ":80"), UNROUTED, SHOP], {2222, 6379, 8080}),
         ([SHOP.replace(",allow=10.0.0.0/8", "")], {2222, 8080}),
         ([SHOP.replace("6379:6379", "192.0.2.1:6379:6379")], {2222, 6379}),
         ([SHOP.replace("6379:6379", "0.0.0.0:6379:6379")], {2222}),
@@ -122,3 +124,12 @@ async def test_none_is_applied_to_a_running_service_and_takes_no_port_or_route(r
     ):
         assert await swarmpy(rig, "service", "update", "-d", flag, "shop_app") == 1
         assert error in capfd.readouterr().err
+
+
+async def test_a_new_service_does_not_start_with_an_unset_password(rig, deploy):
+    text = "services: {web: {image: 'app:1', environment: {A: $ADMIN_PASSWORD, B: $JWT_SECRET}}}"
+    code, output = await deploy(text=text)
+    assert (code, len(rig.control.current.services), "using an empty string" in output) == (1, 0, False)
+    [flags] = re.findall(r"add (--allow-unset ADMIN_PASSWORD --allow-unset JWT_SECRET)\.", output)
+    assert (await deploy(*flags.split(), text=text))[0] == 0
+    assert (await deploy(text=text.replace("app:1", "app:2")))[0] == 0

@@ -4,11 +4,12 @@ Messages name variables and files, never values.
 """
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from swarmpy import compose
 from swarmpy.compose.context import EnvFile, display_name
 from swarmpy.compose.errors import message, quote
+from swarmpy.compose.passwords import unset_passwords
 from swarmpy.compose.precedence import overruled
 from swarmpy.compose.problems import Problems
 from swarmpy.compose.readers import Section
@@ -108,6 +109,19 @@ class StoredEnvFiles:
             values = " ".join(f"{name}=VALUE" for name in names)
             text = "a preview must not run without the credentials that production stores: give previews"
             project.problems.add(compose.ComposeError("", f"{text} their own with `{command} {values}`"))
+
+    def report_unset_passwords(self, project: compose.Project, lost: Collection[str]) -> None:
+        """Add one error for the passwords that a new service would lack. The `lost` ones have their own."""
+        options = self._options
+        settled = {*lost, *options.env.removed, *(name for path, name in options.withheld if not path)}
+        found = unset_passwords(project, options.stack, options.deployed)
+        if names := [name for name in found if name not in settled]:
+            values = " ".join(f"{name}=VALUE" for name in names)
+            text = (
+                "a new service would start with an empty password, because variables are not set: store "
+                f"each, if only as an empty value, with `{self.command('set')} {values}`"
+            )
+            project.problems.add(compose.ComposeError(found[names[0]], text))
 
     def supply_files(self, project: compose.Project) -> None:
         """Give each secret and config the content that is stored for its `file`, and report those without.

@@ -20,7 +20,7 @@ from swarmpy.compose.problems import Problems
 from swarmpy.compose.readers import Section as Definition
 from swarmpy.compose.scope import NAME_KEY, Scope, is_external
 from swarmpy.compose.variables import environment_of, lost_variables
-from swarmpy.features.git.adapter import placeholders, sources, starter, stored_routes
+from swarmpy.features.git.adapter import build_arguments, placeholders, sources, starter, stored_routes
 from swarmpy.features.git.adapter.env_files import StoredEnvFiles
 from swarmpy.features.git.adapter.jail import MAX_DATA_BYTES
 from swarmpy.features.git.adapter.sections import check_section, ignore_rules
@@ -79,6 +79,7 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
         for build in builds:
             with problems.noted():
                 checked.append(check_section(build, warnings))
+                warnings += build_arguments.warnings(checked[-1], options)
         contexts = [(build.context, ignore_rules(build)) for build in builds]
         request = describe_stack(project, options.stack, stack, sources.describe(project))
     except NoComposeFile:
@@ -213,10 +214,11 @@ def _prepare_preview(project: compose.Project, parent: str, problems: Problems) 
 def _check_variables(
     project: compose.Project, stack: compose.Stack, options: LoadOptions, env_files: StoredEnvFiles
 ) -> None:
-    """Refuse to take a value away from the stack, unless an admin has removed it by name."""
+    """Refuse to take a value away or to leave a password unset, unless an admin has removed it by name."""
     found = lost_variables(project, stack, options.stack, options.deployed, options.recorded, builds=True)
     lost = {item.name: item.where for item in found if item.name not in options.env.removed}
     names = sorted(lost.keys() | env_files.dropped(project))
+    env_files.report_unset_passwords(project, names)
     if not names:
         return
     advice = f"set each, if only to nothing, with `{env_files.command('set')} NAME=VALUE`"

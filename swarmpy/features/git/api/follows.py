@@ -20,7 +20,7 @@ from swarmpy.api.router import Route, Target
 from swarmpy.features.git.api.trial import Trial
 from swarmpy.features.git.plan import settings as rules
 from swarmpy.features.git.plan import status, stored_routes, variables, webhooks
-from swarmpy.features.git.plan.previews import matching
+from swarmpy.features.git.plan.previews import LIFETIME, matching
 from swarmpy.features.git.plan.remotes import parse_url
 from swarmpy.features.git.port import GitPorts
 from swarmpy.features.stacks.plan.releases import overrides
@@ -241,7 +241,7 @@ class FollowsApi:
         return new
 
     async def unfollow(self, request: web.Request) -> web.Response:
-        """Stop following. The previews are removed, and the settings stay until a call with `forget`."""
+        """Stop following. The previews stop. They and the settings stay until a call with `forget`."""
         name = request.match_info["name"]
         state = await self._context.control().read_state()
         previews = [
@@ -252,8 +252,17 @@ class FollowsApi:
             await self._context.submit(
                 UnfollowStack(request_id=self._context.request_id(request), stack=name, forget=forget)
             )
-        left = (await self._context.control().read_state()).follows.get(name)
-        return render.json_response({"previews": previews, "keeps_settings": bool(left and left.settings)})
+        state = await self._context.control().read_state()
+        left = state.follows.get(name)
+        stopped = {
+            item.id: render.timestamp(item.committed_at + LIFETIME)
+            for item in status.previews_of(state, name)
+            if status.is_stopped(state, item)
+        }
+        removed = [preview for preview in previews if preview not in stopped]
+        return render.json_response(
+            {"previews": removed, "stopped": stopped, "keeps_settings": bool(left and left.settings)}
+        )
 
     async def list_builds(self, request: web.Request) -> web.Response:
         """Return the stack's status and its builds, oldest first."""

@@ -259,6 +259,8 @@ def unfollow(parsed: ParsedArgs) -> int:
     reply = Client(parsed.host).call("DELETE", _path(parsed, "follow"))
     for preview in reply["previews"]:
         echo(f"Removing the preview {preview} with its volumes")
+    for preview, until in reply.get("stopped", {}).items():
+        echo(f"Stopping the preview {preview}; its volumes stay until {until[:16].replace('T', ' ')} UTC")
     if name in reply["previews"]:
         echo("The next commit to its branch creates it again")
     else:

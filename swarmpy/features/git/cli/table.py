@@ -121,7 +121,7 @@ COMMANDS = (
     ),
     Command(
         "unfollow",
-        "Stop deploying commits and remove the previews; the stack and its settings stay",
+        "Stop deploying commits and stop the previews; the stack and its settings stay",
         f"{_HANDLERS}:unfollow",
         args="STACK",
         count=(1, 1),

@@ -1,4 +1,4 @@
-"""Runs a job for each poll that is due, each unfinished build and each preview that is being removed.
+"""Runs a job for each poll that is due, each unfinished build and each preview that must stop or be removed.
 
 Which jobs exist follows from the cluster state, so a new leader continues, and a superseded build stops.
 """
@@ -10,14 +10,16 @@ from contextlib import AsyncExitStack
 from functools import partial
 
 from swarmpy.features.git.leader.deployment import Deployment, Site
-from swarmpy.features.git.leader.removal import remove_preview
+from swarmpy.features.git.leader.removal import remove_preview, stop_preview
 from swarmpy.features.git.plan import admission, deployment, polls, previews, status
 from swarmpy.features.git.port import TagLookup
-from swarmpy.model.commands import RecordPoll, SettleBuilds, UpdateBuild
+from swarmpy.model.commands import RecordPoll, SettleBuilds, UnfollowStack, UpdateBuild
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.images import canonical_name
+from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Follow
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.lookup.stacks import owned
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.task_group import TaskGroup
 
@@ -61,7 +63,7 @@ class Follower:
                     await watch.wait(None if wake_at is None else (wake_at - self._leader.now()) / SECOND)
 
     def _jobs(self, state: ClusterState) -> tuple[dict[str, Job], int | None]:
-        """Return the jobs by name, and when the next poll is due."""
+        """Return the jobs by name, and when the next one is due."""
         now = self._leader.now()
         jobs: dict[str, Job] = {}
         later = []
@@ -70,6 +72,15 @@ class Follower:
         for follow in state.follows:
             if follow.removing:
                 jobs[f"removal of {follow.id}"] = partial(remove_preview, self._leader, follow.id)
+            elif status.is_stopped(state, follow):
+                expires_at = follow.committed_at + previews.LIFETIME
+                if expires_at <= now:
+                    expire = UnfollowStack(stack=follow.id)
+                    jobs[f"expiry of {follow.id}"] = partial(self._leader.submit, expire)
+                    continue
+                later.append(expires_at)
+                if owned(state, SERVICE, follow.id):
+                    jobs[f"stop of {follow.id}"] = partial(stop_preview, self._leader, follow.id)
             elif (due := schedule.get(follow.id)) is not None and due <= now:
                 jobs[f"poll of {follow.id} since {follow.changed_at}"] = partial(self._poll, follow.id)
             elif due is not None:

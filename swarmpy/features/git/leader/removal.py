@@ -1,4 +1,4 @@
-"""Removes a preview: its services, then what they used, and last its volumes."""
+"""Stops or removes a preview: first its services, then what they used, and last its volumes."""
 
 from contextlib import suppress
 
@@ -20,10 +20,15 @@ from swarmpy.streams.volume_copy import expect, find_volumes
 from swarmpy.streams.volume_lease import Lease
 
 
-async def remove_preview(leader: LeaderContext, stack: str) -> None:
-    """Remove what is left of a preview, and then its record. Raises ClusterError if that must wait."""
+async def stop_preview(leader: LeaderContext, stack: str) -> None:
+    """Remove a preview's services, and keep its data. Raises ClusterError."""
     for service in owned(leader.state, SERVICE, stack):
         await leader.submit(c.RemoveService(service=service.id))
+
+
+async def remove_preview(leader: LeaderContext, stack: str) -> None:
+    """Remove what is left of a preview, and then its record. Raises ClusterError if that must wait."""
+    await stop_preview(leader, stack)
     for secret in owned(leader.state, SECRET, stack):
         await leader.submit(c.RemoveFile(kind="secret", id=secret.id))
     for config in owned(leader.state, CONFIG, stack):

@@ -121,16 +121,19 @@ def _deploy_variables(ledger: Ledger, follow: Follow) -> None:
 
 def _unfollow(now: int, state: ClusterState, command: c.UnfollowStack) -> Admitted:
     follow = _find(state, command.stack)
+    ledger = Ledger(now, state)
     if command.forget:
         if follow.branch:
             raise FailedPrecondition(f"stack {follow.id} follows a repository: unfollow it first")
-        return _forget(state, follow), c.Result(id=follow.id)
-    ledger = Ledger(now, state)
+        for preview in status.previews_of(state, follow.id):
+            _remove_preview(ledger, preview)
+        return [*ledger.changes, *_forget(state, follow)], c.Result(id=follow.id)
     if follow.parent:
         _expire(ledger, follow)
         return ledger.changes, c.Result(id=follow.id)
-    for preview in status.previews_of(state, follow.id):
-        _remove_preview(ledger, preview)
+    for preview in status.previews_of(state, follow.id):  # they stop, because their parent has no branch
+        _supersede(ledger, preview.id)
+        ledger.apply([Put(replace(preview, redeploy=True), "preview stopped")])
     last = history.latest(state, follow.id)
     if last is not None and last.state == "running" and last.user_id == follow.user_id:
         # It could not be completed or rolled back on behalf of a user that is gone.

@@ -6,7 +6,7 @@ from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.ports import has_had_route, is_approved
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.specs import Port, compact_json, service_view
-from swarmpy.plan.access.fields import PORT_KINDS, Need, needs_grant
+from swarmpy.plan.access.fields import PORT_KINDS, Need, database_listener, needs_grant
 from swarmpy.plan.access.ownership import Owner
 
 MAX_LISTED = 4
@@ -25,18 +25,19 @@ def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
     """Remove from the specs each port that is neither granted nor open now, and return at most one note.
 
     Without a route, the ports are the only way in. They stay, and admission asks for their grants. It asks
-    for none if the cluster chooses the number, so such a port is still left out once the route is gone.
+    for none if the cluster chooses the number, so such a port is still left out if it is a database's, or
+    once the route is gone.
     """
     is_routed = has_route(owner, services) or _runs_with_route(owner, commit)
-    if not is_routed and not _may_have_closed_ports(owner):
-        return []
+    was_routed = is_routed or _may_have_closed_ports(owner)
     listed = []
     for spec in services:
         view = service_view(compact_json(spec))
         kept = []
         omitted = []
         for raw, port in zip(spec.get("EndpointSpec", {}).pop("Ports", ()), view.ports, strict=True):
-            if is_approved(owner, view.name, port) or (not is_routed and needs_grant(port)):
+            is_suspect = was_routed or database_listener(view, port.target_port)
+            if not is_suspect or is_approved(owner, view.name, port) or (not is_routed and needs_grant(port)):
                 kept.append(raw)
             else:
                 omitted.append(port)

@@ -37,6 +37,11 @@ def origin_of(state: ClusterState, follow: Follow) -> Follow:
     return state.follows.get(follow.parent) or follow
 
 
+def is_stopped(state: ClusterState, follow: Follow) -> bool:
+    """Return whether this is a preview of an unfollowed stack, of which only the data is kept."""
+    return bool(follow.parent) and not follow.removing and not origin_of(state, follow).branch
+
+
 def is_held(state: ClusterState, build: Build) -> bool:
     """Return whether a person has rolled back the stack, or one of its services, since the build ended."""
     if build.state not in ("succeeded", "failed"):
@@ -154,6 +159,8 @@ def outcome(state: ClusterState, follow: Follow) -> str:
     last = last_build(state, follow.id)
     if follow.removing:
         return "removing"
+    if is_stopped(state, follow):
+        return "stopped"
     if origin_of(state, follow).error:
         return "unreachable"
     if last is None or follow.redeploy or (last.state == "building" and last.reason):
@@ -169,6 +176,8 @@ def describe(build: Build) -> str:
 def summary(state: ClusterState, follow: Follow) -> str:
     """Return what a stack follows, what became of the newest commit, and why polls fail."""
     origin = origin_of(state, follow)
+    if is_stopped(state, follow):
+        return f"This preview is stopped until 'swarmpy stack follow {origin.id}'."
     if origin.repository is None or not origin.branch:
         return "This preview is being removed."
     parts = [f"Follows {follow.branch} of {origin.repository.url}."]

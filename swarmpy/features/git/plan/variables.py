@@ -13,13 +13,17 @@ from swarmpy.model.commands import ChangeVariables
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import EnvSettings, Follow, FollowSettings
-from swarmpy.plan.access.masking import suggests_credential
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 from swarmpy.state.cluster_state import ClusterState
 
 _NAME = re.compile(r"[\w.\[\]-]{1,250}")
 """What an env file accepts."""
+_WORDS = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
+_CREDENTIAL_WORD = re.compile(
+    r"(?!BYPASS).*(?:PASS|PASSWORD|PASSWD|PASSPHRASE|PASSCODE|PWD|SECRET|TOKEN|KEY|SALT|CREDENTIAL)S?"
+    r"|PIN|PW|OTP"
+)
 
 
 def dotenv_path(files: Sequence[str]) -> str:
@@ -43,10 +47,18 @@ def _store(
     return replace(settings, variables=values, env=unless_default)
 
 
+def names_credential(name: str) -> bool:
+    """Return whether a word of a variable's name ends in PASSWORD, KEY or the like.
+
+    This decides what is refused, so it is narrower than the guess by which values are masked.
+    """
+    return any(_CREDENTIAL_WORD.fullmatch(word.upper()) for word in _WORDS.findall(name))
+
+
 def credentials(settings: FollowSettings) -> frozenset[tuple[str, str]]:
     """Return the path and name of each credential that production stores. A secret's file is one."""
     entries = settings.entries(previews=False)
-    return frozenset((path, name) for path, name, _ in entries if not name or suggests_credential(name))
+    return frozenset((path, name) for path, name, _ in entries if not name or names_credential(name))
 
 
 def reads_dotenv(values: dict[str, str], env: EnvSettings, *, previews: bool) -> bool:
@@ -72,7 +84,8 @@ def settings_of(state: ClusterState, stack: str) -> FollowSettings:
 def affected(state: ClusterState, stack: str, *, previews: bool) -> list[Follow]:
     """Return the stacks that use the variables: the stack itself, or its previews."""
     if previews:
-        return [item for item in status.previews_of(state, stack) if not item.removing]
+        found = status.previews_of(state, stack)
+        return [item for item in found if not item.removing and not status.is_stopped(state, item)]
     return [state.follows.get(stack) or Follow(id=stack)]
 
 

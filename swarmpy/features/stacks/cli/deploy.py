@@ -24,7 +24,7 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 from swarmpy.compose.context import EnvSyntax
 from swarmpy.compose.problems import Problems
-from swarmpy.compose.variables import LostVariable, environment_of, lost_variables
+from swarmpy.compose.variables import environment_of
 from swarmpy.features.routes.cli import urls
 from swarmpy.features.stacks.cli import (
     built_images,
@@ -112,10 +112,10 @@ def deploy(parsed: ParsedArgs) -> int:
     record = _read_record(client, name, stack)
     shows_all = parsed.get_bool("all-warnings") or parsed.get_bool("plan")
     with WarningLog(() if shows_all else record["warnings"]) as log:
-        lost = _unconfirmed_losses(client, project, stack, record, parsed)
-        for warning in variables.other_warnings(stack.warnings, lost):
+        unset = variables.missing(client, project, stack, record["variables"], parsed)
+        for warning in variables.other_warnings(stack.warnings, unset):
             log.add(warning)
-        variables.check(lost, plan=parsed.get_bool("plan"))
+        variables.check(unset, plan=parsed.get_bool("plan"))
         if parsed.get_bool("build") and (is_deployer or not parsed.get_bool("plan")):
             deployer.check(client, project, name, stack)
         if branch := followed.by_stack(client).get(name, {}).get("branch"):
@@ -157,18 +157,6 @@ def _read_record(client: Client, name: str, stack: compose.Stack) -> dict[str, A
         for warning in stack.warnings:
             warn(f"Warning: {warning}")
         raise
-
-
-def _unconfirmed_losses(
-    client: Client, project: compose.Project, stack: compose.Stack, record: dict[str, Any], parsed: ParsedArgs
-) -> list[LostVariable]:
-    if all(use.is_set for use in project.variables):
-        return []
-    name = parsed.args[0]
-    recorded = record["variables"]
-    deployed = {item["Spec"]["Name"]: item["Spec"] for item in list_stack_objects(client, name, "/services")}
-    lost = lost_variables(project, stack, name, deployed, recorded, builds=parsed.get_bool("build"))
-    return [item for item in lost if item.name not in parsed.get_list("allow-unset")]
 
 
 def _submit(

@@ -34,13 +34,15 @@ def forget(client: Client, name: str) -> bool:
     except ApiError:
         return False
     try:
-        client.call("DELETE", f"/swarmpy/v1/stacks/{name}/follow", query={"forget": "true"})
+        reply = client.call("DELETE", f"/swarmpy/v1/stacks/{name}/follow", query={"forget": "true"})
     except ApiError as error:
         if error.status != 403:
             raise
         warn(f"Warning: the stored variables, files and routes of {name} stay until an admin removes it")
     else:
         echo(f"Removing the stored variables, files, routes and credentials of {name}")
+        for preview in reply["previews"]:
+            echo(f"Removing the preview {preview} with its volumes")
     return True
 
 

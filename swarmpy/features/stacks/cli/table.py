@@ -33,7 +33,9 @@ _ROLLBACK_FLAGS = (
 _DEPLOY_FLAGS = (
     *_FILE_FLAGS,
     Flag("all-warnings", BOOL, "Also print the warnings that the last deployment has printed"),
-    Flag("allow-unset", LIST, "Deploy without a variable that the running services got from the environment"),
+    Flag(
+        "allow-unset", LIST, "Deploy without a variable that a running service has, or a new one's password"
+    ),
     Flag("atomic", BOOL, "Return the whole stack to its last successful release if any service fails"),
     _MESSAGE,
     Flag(

@@ -1,32 +1,54 @@
-"""The refusal of a deployment that would take a variable away from a running service."""
+"""The refusal of a deployment that would take a variable from a service, or start one without a password."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping
 
+from swarmpy import compose
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import warn
-from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client
 from swarmpy.compose.interpolation import unset_warning
-from swarmpy.compose.variables import LostVariable
+from swarmpy.compose.passwords import unset_passwords
+from swarmpy.compose.variables import LostVariable, lost_variables
+from swarmpy.features.stacks.cli.handlers import list_stack_objects
 
 
-def other_warnings(warnings: Iterable[str], lost: list[LostVariable]) -> list[str]:
-    """Leave out the warnings that say a `lost` variable is empty, which the refusal contradicts."""
-    endings = tuple(unset_warning(item.name) for item in lost)
+def missing(
+    client: Client,
+    project: compose.Project,
+    stack: compose.Stack,
+    recorded: Collection[str] | None,
+    parsed: ParsedArgs,
+) -> dict[str, str]:
+    """Return by name a line about each unset variable that the stack needs, unless --allow-unset names it."""
+    if all(use.is_set for use in project.variables):
+        return {}
+    name = parsed.args[0]
+    deployed = {item["Spec"]["Name"]: item["Spec"] for item in list_stack_objects(client, name, "/services")}
+    lines = {
+        key: f"{where}: variable {key} is not set, so a new service would start with an empty password"
+        for key, where in unset_passwords(project, name, deployed).items()
+    }
+    for item in lost_variables(project, stack, name, deployed, recorded, builds=parsed.get_bool("build")):
+        lines[item.name] = (
+            f"{item.where}: variable {item.name} is not set, but {_users(item)} deployed with a value for it"
+        )
+    return {key: line for key, line in sorted(lines.items()) if key not in parsed.get_list("allow-unset")}
+
+
+def other_warnings(warnings: Iterable[str], names: Iterable[str]) -> list[str]:
+    """Leave out the warnings that say one of these variables is empty, which the refusal contradicts."""
+    endings = tuple(map(unset_warning, names))
     return [warning for warning in warnings if not warning.endswith(endings)]
 
 
-def check(lost: list[LostVariable], *, plan: bool) -> None:
-    """Raise CommandError if any variable is `lost`. A `plan` only warns."""
-    if not lost:
+def check(unset: Mapping[str, str], *, plan: bool) -> None:
+    """Raise CommandError for the result of `missing`, unless it is empty. A `plan` only warns."""
+    if not unset:
         return
-    lines = [
-        escape_control(
-            f"{item.where}: variable {item.name} is not set, but {_users(item)} deployed with a value for it"
-        )
-        for item in lost
-    ]
-    flags = escape_control(" ".join(f"--allow-unset {item.name}" for item in lost))
-    pronoun = "it" if len(lost) == 1 else "them"
+    lines = list(map(escape_control, unset.values()))
+    flags = escape_control(" ".join(f"--allow-unset {name}" for name in unset))
+    pronoun = "it" if len(unset) == 1 else "them"
     advice = f"Set {pronoun} in the environment or in .env. To deploy without {pronoun}, add {flags}."
     if not plan:
         raise CommandError("\n".join([*lines, advice, "Nothing was changed."]))

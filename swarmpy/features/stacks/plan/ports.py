@@ -1,10 +1,10 @@
-"""Leaves out the ports that a Compose file publishes for development, in a stack that has a route."""
+"""Leaves out the ports that a Compose file publishes for development."""
 
 from dataclasses import replace
 
 from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, Remarks, Stack
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
-from swarmpy.plan.access.fields import port_grant, private_listener
+from swarmpy.plan.access.fields import database_listener, port_grant, private_listener
 from swarmpy.plan.access.ownership import Owner, specs_of
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.releases.route_protection import bypassed_route
@@ -36,11 +36,11 @@ def has_had_route(owner: Owner) -> bool:
 def without_private(state: ClusterState, stack: Stack) -> Stack:
     """Return the stack of a `stack deploy` without the new ports that would expose something private.
 
-    A followed stack leaves out more. In both, removing the last route opens no port.
+    Without a route, ports are the only way in, so only those of databases are left out. A followed stack
+    leaves out more. In both, removing the last route opens no port.
     """
     owner = Owner(state, stack.name)
-    if not any(service_view(text).routes for text, _ in stack.services) and not has_had_route(owner):
-        return stack
+    is_routed = any(service_view(text).routes for text, _ in stack.services) or has_had_route(owner)
     services = []
     remarks = {}
     for text, auth in stack.services:
@@ -48,7 +48,7 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
         spec = parse_spec(text)
         warnings = []
         for index, port in reversed(list(enumerate(view.ports))):
-            harm = _harm(view, port, stack.optional.get(view.name, OptionalKeys()))
+            harm = _harm(view, port, stack.optional.get(view.name, OptionalKeys()), is_routed=is_routed)
             if harm and not port.host_ip and not is_approved(owner, view.name, port):
                 del spec["EndpointSpec"]["Ports"][index]
                 warnings.append(
@@ -62,8 +62,9 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
     return replace(stack, services=tuple(services), remarks=remarks)
 
 
-def _harm(spec: ServiceSpec, port: Port, keys: OptionalKeys) -> str:
-    if listener := private_listener(spec, port.target_port):
+def _harm(spec: ServiceSpec, port: Port, keys: OptionalKeys, *, is_routed: bool) -> str:
+    find_listener = private_listener if is_routed else database_listener
+    if listener := find_listener(spec, port.target_port):
         return f"expose {listener}"
     if route := bypassed_route(spec, port, keys.route_port):
         return f"bypass the protection of route {route.address}"

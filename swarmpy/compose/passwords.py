@@ -1,0 +1,58 @@
+"""Finds the unset variables that would give a new service an empty password."""
+
+import json
+import re
+from collections.abc import Collection, Iterator
+
+from swarmpy.compose.context import VariableUse, display_name
+from swarmpy.compose.project import Project
+from swarmpy.compose.scope import Scope
+from swarmpy.compose.variables import holders, owner_of
+
+_PASSWORD = re.compile(r"(?i:PASSWORD|PASSWD|SECRET)(?![a-z])(?!(?<=[A-Z])[A-Z])")
+"""The end of a word, in SNAKE_CASE or camelCase: PGPASSWORD and secretKey match, but not SECRETARY."""
+
+
+def unset_passwords(project: Project, namespace: str, deployed: Collection[str]) -> dict[str, str]:
+    """Return by name where each such variable is first used. `deployed` has the names of the old services."""
+    scope = Scope(project.model, namespace)
+    new = [key for key in project.model["services"] if scope.service_name(key) not in deployed]
+    found: dict[str, str] = {}
+    for use in project.variables:
+        # A variable that is only passed on stays unset in the container, so the image's default applies.
+        if use.is_set or use.has_default or use.text is None:
+            continue
+        if any(_PASSWORD.search(name) for key in new for name in _names_in(project, key, use)):
+            found.setdefault(use.name, use.where)
+    return dict(sorted(found.items()))
+
+
+def _names_in(project: Project, key: str, use: VariableUse) -> Iterator[str]:
+    """If the service gets the use's text, yield the variable's name and those of the ones that it empties."""
+    service = project.model["services"][key]
+    owner, field = owner_of(use.path, [*project.model["services"], *project.inactive_names])
+    environment = service.get("environment", {})
+    if not use.path:
+        files = (one for one in project.env_files if use.where.startswith(f"{display_name(one.path)}:"))
+        passed = {
+            name: text for one in files if one.service_key == key for name, text in one.in_effect.items()
+        }
+        if holders(use, "", passed):
+            yield use.name
+    elif re.search(r"\.environment[.\[]", use.path) and owner in (key, ""):  # "": in a file that is extended
+        for name in holders(use, "environment", environment):
+            if use.path.endswith(f".{name}") or use.text == f"{name}={environment[name]}":
+                yield use.name
+                if not environment[name]:
+                    yield name
+    elif owner == key:
+        if field != "build" and _has_text(service.get(field), use):
+            yield use.name
+    elif any(use.path == f"configs.{one['source']}.content" for one in service.get("configs", ())):
+        yield use.name
+
+
+def _has_text(value: object, use: VariableUse) -> bool:
+    """Return whether a key still has the words of the use's text, which a later file may have replaced."""
+    present = json.dumps(value, default=str)
+    return all(word in present for word in re.findall(r"\w+", use.text or "", re.ASCII))

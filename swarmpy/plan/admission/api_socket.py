@@ -1,0 +1,52 @@
+"""Gives a service that mounts the Docker socket read-only the label of the read-only API."""
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from swarmpy.model.objects import Service
+from swarmpy.model.specs import ContainerSpec, ServiceSpec, convert_spec, service_view
+from swarmpy.plan.api_socket import CLUSTER, LABEL, READ_ONLY, is_docker_socket, needs_read_only_label
+
+
+def _container(service: Service | None) -> ContainerSpec | None:
+    return service.requested.view.task_template.container if service else None
+
+
+def set_label(raw: dict[str, Any], old: Service | None) -> None:
+    """Add the label to a normalised spec that needs it, and remove it together with the last such mount."""
+    container = raw["TaskTemplate"].get("ContainerSpec")
+    if container is None:
+        return
+    before = _container(old)
+    after = convert_spec(ContainerSpec, container)
+    if needs_read_only_label(before, after):
+        container["Labels"] = {**after.labels, LABEL: READ_ONLY}
+    elif before and before.labels.get(LABEL) == after.labels.get(LABEL) == READ_ONLY:
+        only_removes = all(mount in before.mounts for mount in after.mounts)
+        if only_removes and not any(map(is_docker_socket, after.mounts)):
+            del container["Labels"][LABEL]
+
+
+def as_admitted(spec: ServiceSpec, old: Service | None) -> ServiceSpec:
+    """Return the spec with the label that admission would add."""
+    container = spec.task_template.container
+    if not needs_read_only_label(_container(old), container):
+        return spec
+    labelled = replace(container, labels={**container.labels, LABEL: READ_ONLY})
+    return replace(spec, task_template=replace(spec.task_template, container_spec=labelled))
+
+
+def warnings(old: Service | None, new: Service, sent: str) -> tuple[str, ...]:
+    """Name the label that gives more, if the service begins to have one that its `sent` spec lacks."""
+    before = _container(old)
+    if new.view.task_template.container.labels.get(LABEL) != READ_ONLY:
+        return ()
+    if LABEL in service_view(sent).task_template.container.labels:
+        return ()
+    if before and before.labels.get(LABEL) == READ_ONLY:
+        return ()
+    return (
+        "the Docker socket is mounted read-only, so the service can list and inspect, but neither read logs "
+        f"nor change anything. For control of the whole cluster, set the container label {LABEL}={CLUSTER}",
+    )
