@@ -37,6 +37,7 @@ from tests.bench.results import Samples, table
 from tests.bench.rule_counter import count_rules
 from tests.bench_lab import temporary_lab
 from tests.report import Report
+from tests.upgrade import release
 
 PORT = 8080
 CLIENTS = 4
@@ -216,7 +217,7 @@ def clean_up(one: Contender) -> None:
 def _older_swarmpy(lab: Lab, directory: Path) -> Swarmpy:
     older = Swarmpy(lab)
     older.name = f"swarmpy {directory.name}"
-    older.wrapper = ("env", "-C", str(directory), f"PYTHONPATH={directory}")
+    older.wrapper = release.command_prefix(directory)
     return older
 
 

@@ -17,7 +17,9 @@ mount --make-rshared /
 ln -s "$MODULES" /run/uml/lib/modules
 printf '#!/bin/sh\nexec /sbin/modprobe -d /run/uml "$@"\n' >/usr/local/sbin/modprobe
 printf '#!/bin/sh\nexec /sbin/modinfo -b /run/uml "$@"\n' >/usr/local/sbin/modinfo
-printf '#!/bin/sh\nexec %s -m swarmpy "$@"\n' "$PYTHON" >/usr/local/sbin/swarmpy
+# In the folder of an older swarmpy, that one runs, with its own Python.
+printf '#!/bin/sh\n[ ! -x with-old-python ] || exec ./with-old-python %s -m swarmpy "$@"\nexec %s -m swarmpy "$@"\n' \
+    "$PYTHON" "$PYTHON" >/usr/local/sbin/swarmpy
 chmod 755 /usr/local/sbin/*
 echo /usr/local/sbin/modprobe >/proc/sys/kernel/modprobe
 modprobe -a overlay ipv6 bridge br_netfilter veth vxlan nf_tables nf_conntrack_netlink ip_vs ip_vs_rr ip_vs_wrr

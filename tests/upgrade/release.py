@@ -10,6 +10,7 @@ import tarfile
 import time
 from contextlib import ExitStack
 from pathlib import Path
+from shlex import quote
 
 from swarmpy import __version__
 from swarmpy.lab import cluster as lab_cluster
@@ -19,7 +20,7 @@ from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
 from tests.e2e.monitoring import webhook
 from tests.e2e.traffic import traffic
-from tests.upgrade import followed
+from tests.upgrade import followed, old_python
 from tests.webhook import Webhook, serving
 
 COMMITS = {
@@ -30,6 +31,7 @@ COMMITS = {
     "0.5.0": "6834086d",
     "0.6.0": "cb5e606e",
     "0.7.0": "e3bab3c2",
+    "0.8.0": "2a7f093b",
 }
 LATEST = list(COMMITS)[-1]
 
@@ -47,6 +49,8 @@ OTHER_FILES = {version: HERE / f"files-{version}.tar.gz" for version in since("0
 """A snapshot repository, volume marks, a checkpoint, a user's contexts and a manager's file of notifications."""
 REPLICAS = {version: HERE / f"replica-{version}.tar.gz" for version in since("0.4.0")}
 """The primary's files about a replicated volume, and its cluster's backup. replica.py writes them."""
+BUILT_IN = {version: HERE / f"built-in-{version}.tar.gz" for version in since("0.8.0")}
+"""A built-in repository, the agent's files, and their cluster's backup. built_in.py writes them."""
 MARK = "swarmpy-mark.json"
 STORED_ROUTE = "blog.test,tls=off,eject=false"
 SECRET_FILE = b"\x00\xffkey"
@@ -58,6 +62,15 @@ services:
     x-canary: 25%%
     stop_grace_period: 1s
     deploy: {replicas: 2, update_config: {monitor: 1s}}
+"""
+WITH_OLD_PYTHON = """#!/bin/sh
+# Runs a command, with the Python of released versions in place of the present one.
+for word; do
+    shift
+    if [ "$word" = {new} ]; then word={old}; fi
+    set -- "$@" "$word"
+done
+exec "$@"
 """
 
 
@@ -74,7 +87,15 @@ def check_out(directory: Path, version: str) -> tuple[str, ...]:
     )
     directory.mkdir(exist_ok=True)
     subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
-    return ("env", "-C", str(directory), f"PYTHONPATH={directory}")
+    return command_prefix(directory)
+
+
+def command_prefix(directory: Path) -> tuple[str, ...]:
+    """Return the prefix that makes a command run the release in `directory`."""
+    script = directory / "with-old-python"
+    script.write_text(WITH_OLD_PYTHON.format(new=quote(sys.executable), old=quote(str(old_python.program()))))
+    script.chmod(0o755)
+    return (str(script), "env", "-C", str(directory), f"PYTHONPATH={directory}")
 
 
 def form(lab: Lab, release: tuple[str, ...]) -> Cluster:

@@ -165,7 +165,7 @@ def test_commits_are_deployed_and_snapshots_taken_during_an_upgrade_and_after_it
     assert new.swarmpy("exec", "blog_web", "cat", "/page").stdout == "1"
     wait_until(lambda: len(site.rows("stack", "ls")) == 1, 120, "the preview is removed")
     assert new.swarmpy("volume", "ls", "-q").stdout.split() == ["blog_posts"]
-    assert lost == ["stack ls > 7 LAST POLL: str"]  # renamed, as the changelog says
+    assert lost == []
 
     if has_repository:
         assert snapshot_settings(new) == settings

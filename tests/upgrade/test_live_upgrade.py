@@ -81,7 +81,7 @@ def check_database_returns(cluster, before):
 
 
 @pytest.mark.timeout(600)
-def test_old_defaults_end_with_a_live_upgrade_through_the_previous_release(lab):
+def test_an_old_cluster_is_upgraded_live_from_the_previous_release(lab):
     cluster, _ = form_0_2(lab)
     previous = release.check_out(lab.folder / "previous", release.LATEST)
     names = cluster.workers + cluster.managers
@@ -89,9 +89,11 @@ def test_old_defaults_end_with_a_live_upgrade_through_the_previous_release(lab):
     before = running(cluster)
     with load_on(cluster, names) as load:
         for name in names:
-            restart(cluster, name, previous)
+            cluster.kill(name, "daemon")
+        for name in names:
+            labs.start(lab, lab.node(name), "daemon", wrapper=previous)
+        for name in names:
             wait_version(cluster, name, release.LATEST)
-        Cluster(lab, previous).swarmpy("swarm", "update", "--memory-guard", "off")
         for name in ("m1", "m2"):  # a manager can still go back
             restart(cluster, name)
             wait_version(cluster, name, __version__)
@@ -106,8 +108,6 @@ def test_old_defaults_end_with_a_live_upgrade_through_the_previous_release(lab):
         wait_until(lambda: not cluster.swarmpy("status", check=False).returncode, 60, "all is well")
     load.assert_no_failures(min_requests=100)
     assert running(cluster) == before
-    guard = lab.node_dir(lab.node("w1")) / "swarmpy/agent/memory-guard"
-    assert not guard.exists()  # a node writes it when the guard is turned on
 
     cluster.kill("w1", "daemon")
     check_database_waits(cluster, before)

@@ -13,7 +13,7 @@ from swarmpy.features.routes.plan.proxy import proxy_config
 from swarmpy.model import codec
 from swarmpy.model.labels.routes import parse
 from swarmpy.model.network.tables import NetworkTable, digest
-from swarmpy.plan.levels import PREVIOUS_LEVEL, VERSIONS
+from swarmpy.plan.levels import FEATURE_LEVEL, PREVIOUS_LEVEL, VERSIONS
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
 from tests.features.routes.plan_harness import Cluster
@@ -69,6 +69,17 @@ def test_the_previous_release_builds_the_same_table_and_serves_the_same_routes(t
     assert (version, bytes.fromhex(built), held) == (previous, codec.encode(table), digest(table))
     assert {*parse(served)} == wanted
     assert routes_in(codec.decode(NetworkTable, bytes.fromhex(built))) == wanted
+
+
+def test_an_upgraded_cluster_sends_the_routes_in_one_field():
+    cluster = Cluster(*(make_node(name, feature_level=FEATURE_LEVEL) for name in "ab"))
+    cluster.put(Put(replace(cluster.state.cluster, feature_level=FEATURE_LEVEL)))
+    for name, routes in ROUTES.items():
+        cluster.deploy(name, routes, 1)
+    table = cluster.table()
+    assert not any(one.full_routes or one.limited_routes or one.no_ejection for one in table.services)
+    served = {route._replace(after="") for route in routes_in(table)}
+    assert served == {route._replace(after="") for text in ROUTES.values() for route in parse(text)}
 
 
 @pytest.mark.parametrize("version", since("0.3.0"))

@@ -72,10 +72,11 @@ async def test_a_snapshot_gives_back_its_state_image_and_volume(files, state, ve
 
     restic = make_restic(files / "cache", "here")
     repository = Repository(location=str(files / "repository"), password=passphrase(version))
-    [listed] = manifests(await restic.snapshots(repository, host_of(state.cluster.id)))
+    found = manifests(await restic.snapshots(repository, host_of(state.cluster.id)))
+    [listed] = [one for one in found if "reason=release" not in one.tags]
     manifest = await read_manifest(restic, repository, listed.id)
     assert (manifest.swarmpy_version, manifest.errors) == (version, ())
-    assert set(manifest.tags) == set(listed.tags)
+    assert set(manifest.tags) >= set(listed.tags)
 
     saved = (await load_state(restic, repository, manifest.cluster)).state
     check_features_of_0_3(saved, version)

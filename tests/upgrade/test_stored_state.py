@@ -130,6 +130,7 @@ def test_a_backup_opens(version):
         ("0.5.0", 4, 13),
         ("0.6.0", 5, 14),
         ("0.7.0", 6, 14),
+        ("0.8.0", 7, 14),
     ],
 )
 async def test_a_state_directory_loads(tmp_path, version, level, tasks):

@@ -1,11 +1,9 @@
-"""What `node upgrade` and the installer say to a cluster that 0.2.0 made, and how they upgrade it."""
+"""What `node upgrade` and the installer say to an older cluster, and how they upgrade it."""
 
 import os
-import pty
 import re
 import signal
 import subprocess
-import sys
 import time
 from contextlib import closing
 
@@ -28,14 +26,14 @@ pytestmark = [pytest.mark.lab, pytest.mark.ssh, pytest.mark.full, pytest.mark.ti
 
 @pytest.fixture
 def machines(request, tmp_path, monkeypatch):
-    """A cluster of 0.2.0 with a task on each node. Restarting a daemon gives it the release in the parameter."""
+    """A cluster of the release in the parameter, with a task on each node."""
     lab = labs.up(f"defaults-{os.getpid()}", print, managers=1, workers=2, with_cluster=False, owned=True)
     try:
-        cluster = release.form(lab, release.check_out(lab.folder / "first", "0.2.0"))
+        installed = release.check_out(lab.folder / "release", request.param)
+        cluster = release.form(lab, installed)
         cluster.create("web", "--replicas=3", "-p", "8080:80")
         cluster.create("admin", "-p", "8081:80")
         cluster.wait_running("web", 3)
-        installed = release.check_out(lab.folder / "release", request.param)
         with closing(Machines(cluster, tmp_path, installed)) as made:
             monkeypatch.setenv("PATH", made.ssh.path)
             yield made
@@ -60,32 +58,20 @@ def containers(cluster):
     return {name: cluster.containers("web", name) for name in ("m1", "w1", "w2")}
 
 
+def status(cluster):
+    return cluster.swarmpy("status", check=False).stdout
+
+
 def settings(cluster):
     status = Api(cluster.socket("m1", "SWARMPY_HOST")).get("/swarmpy/v1/status")["cluster"]
     return status["volume_affinity"], status["memory_guard"]
 
 
 @pytest.mark.parametrize("machines", [PREVIOUS_RELEASE], indirect=True)
-def test_the_settings_are_listed_and_can_be_kept_and_a_down_worker_follows_later(machines):
+def test_a_worker_that_is_down_follows_later(machines):
     cluster, lab = machines.cluster, machines.cluster.lab
-    for name in ("w1", "w2", "m1"):
-        machines.restart(lab.node(name))
-    wait_until(lambda: versions(cluster) == {(PREVIOUS_RELEASE, "Ready", "Active")}, 60, "all have 0.7.0")
     code, output = node(cluster, "upgrade", "--all", "--plan")
-    assert (code, len(advice(output)), "can be downgraded" in output) == (0, len(SETTINGS), True)
-    assert "overlay network.\n    Services: admin, web\n" in output
-    checked = labs.run_on_node(lab, "m1", [sys.executable, "-m", "swarmpy", "install", "--dry-run"])
-    assert advice(checked.stdout) == advice(output)
-
-    old_cli = Cluster(lab, machines.release)
-    for command in advice(output)[1:]:
-        old_cli.swarmpy(*command.split())
-    primary, terminal = pty.openpty()
-    with open(primary, "wb", buffering=0) as keyboard, open(terminal) as stdin:
-        keyboard.write(b"n\n")
-        code, output = node(cluster, "upgrade", "--all", "--allow-downtime", stdin=stdin)
-    assert (code, "[y/N]" in output, machines.events) == (1, True, [])
-    assert advice(output) == ["swarm update --volume-affinity preferred"]
+    assert (code, advice(output), "can be downgraded" in output) == (0, [], True)
 
     cluster.swarmpy("node", "update", "--availability=drain", "w2")
     wait_until(
@@ -96,7 +82,7 @@ def test_the_settings_are_listed_and_can_be_kept_and_a_down_worker_follows_later
     before = containers(cluster)
     code, output = node(cluster, "upgrade", "--all", "--allow-downtime")
     assert (code, "swarmpy node upgrade w2" in output, containers(cluster)) == (0, True, before)
-    assert re.search("Upgrade incomplete.*w2", cluster.swarmpy("status", check=False).stdout, re.DOTALL)
+    assert re.search("Upgrade incomplete.*w2", status(cluster), re.DOTALL)
 
     previous_unit = machines.unit(lab.node("w2")).read_text()
     for state in ("Ready", "Too old"):  # the second time, it returns after the upgrade is complete
@@ -106,7 +92,7 @@ def test_the_settings_are_listed_and_can_be_kept_and_a_down_worker_follows_later
         wait_until(lambda expected=expected: expected in versions(cluster), 60, "w2 is back")
         assert node(cluster, "upgrade", "--all")[0] == 0
         assert {row[:2] for row in versions(cluster)} == {(__version__, "Ready")}
-        wait_until(lambda: settings(cluster) == ("auto", False), 20, "the defaults are adopted")
+        wait_until(lambda: "Upgrade incomplete" not in status(cluster), 20, "the upgrade is complete")
 
 
 @pytest.mark.parametrize("machines", ["0.2.0"], indirect=True)
@@ -114,6 +100,7 @@ def test_an_older_cluster_is_refused_and_upgraded_all_at_once(machines):
     cluster, before = machines.cluster, containers(machines.cluster)
     for code, output in (node(cluster, "upgrade", "--all"), install(cluster, "m1"), install(cluster, "w1")):
         assert (code, "runs 0.2.0" in output, "--dispatcher-heartbeat 1h" in output) == (1, True, True)
+    assert len(advice(node(cluster, "upgrade", "--all")[1])) == len(SETTINGS)
     assert not any(machines.folder.glob("*/opt/*"))
 
     cluster.swarmpy("swarm", "update", "--memory-guard", "off")
