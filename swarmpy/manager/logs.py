@@ -237,7 +237,7 @@ def _parse_frames(node: str, body: Body, services: dict[str, str]) -> list[TaskL
     """Return the valid frames in an agent's message. `services` has each requested task's service."""
     batch = body.get("batch")
     frames = []
-    items = batch[:MAX_BATCH_FRAMES] if isinstance(batch, list) else (body,)
+    items = batch[:MAX_BATCH_FRAMES] if isinstance(batch, list) else ()
     for item in items:
         if not isinstance(item, dict):
             continue

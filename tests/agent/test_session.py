@@ -564,7 +564,7 @@ def test_logs_are_sent_and_ended() -> None:
         await settled(rig)
         await rig.leader.send(logs_subscription(rig, "s1", "t1", "unknown"))
         await rig.wait_until(lambda: {"end": True} in rig.leader.logs, 5)
-        assert rig.leader.logs[0] == {"subscription": "s1", "merged": True}
+        assert rig.leader.logs[0] == {"subscription": "s1"}
         lines = [body["data"] for body in rig.leader.logs if "data" in body]
         assert lines == [b"hello from web.1.t1\n"]
 

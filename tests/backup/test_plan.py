@@ -10,7 +10,7 @@ from swarmpy.model.objects import RootRotation
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.cluster.defaults import adopt
-from swarmpy.plan.levels import FEATURE_LEVEL, PREVIOUS_LEVEL
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
 from swarmpy.plan.nodes import liveness
 from swarmpy.plan.orchestrator.lost_nodes import check_node
@@ -52,7 +52,7 @@ def test_only_nodes_address_cursors_network_keys_and_defaults_change(saved: Clus
         for moved, subnet in zip(new.subnets, old.subnets, strict=True):
             assert replace(moved, cursor=subnet.cursor) == subnet != moved
     kept = {name: getattr(saved.cluster, name) for name in ("network_keys", "version", "updated_at")}
-    assert replace(state.cluster, **kept) == replace(adopt(saved.cluster), feature_level=PREVIOUS_LEVEL)
+    assert replace(state.cluster, **kept) == adopt(saved.cluster)
     assert (saved.cluster.volume_affinity, state.cluster.volume_affinity) == ("", "auto")
     assert [node.id for node in state.nodes if node.manager_address or node.view.role == "manager"] == ["new"]
     deadlines = {node.hostname: liveness.down_deadline(state, node) for node in state.nodes}

@@ -35,7 +35,7 @@ async def send(site, sockets, request: bytes):
     """Send a request on a connection of its own, and return the reader."""
     (client := site.socket()).connect(("127.0.0.1", 80))
     reader, writer = await asyncio.open_connection(sock=client)
-    sockets.callback(writer.transport.abort)
+    sockets.callback(lambda: writer.transport.abort())  # noqa: PLW0108  a writer closes when it is collected
     writer.write(request)
     return reader
 

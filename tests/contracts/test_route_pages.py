@@ -106,11 +106,3 @@ async def test_the_sender_is_logged_as_text_without_a_query(site, sent, logged):
     assert (first.user_agent, first.referrer) == (logged, "https://r.test/in")
     for entry in (first, second):
         assert (entry.path, entry.status, from_text(entry.at, to_text(entry))) == ("/x", 200, entry)
-
-
-async def test_until_the_upgrade_is_complete_the_log_is_as_before(site):
-    await site.apply({A: "t1"})
-    await site.proxy.apply(site.namespace, config({A: "t1"}, node={"logs_senders": False}))
-    assert "x-request-id" not in (await site.get("a.test")).seen
-    [entry] = await entries(site, 1)
-    assert (entry.path, b"\t" in to_text(entry)) == ("/", False)

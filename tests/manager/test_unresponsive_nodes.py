@@ -172,7 +172,7 @@ def test_unresponsive_nodes_do_not_block_other_logs() -> None:
             serving = asyncio.ensure_future(
                 broker.serve_publish(readers, {"subscription": asked["subscription"]})
             )
-            await mine.send({"task": "t-d", "stream": "stdout", "time": "", "data": b"hello\n"})
+            await mine.send({"batch": [{"task": "t-d", "stream": "stdout", "time": "", "data": b"hello\n"}]})
             await mine.send({"end": True})
             await mine.close()
             await serving
@@ -203,7 +203,7 @@ def test_truncated_log_stream_is_reported(says_end: bool) -> None:
         body = await asked.get()
         mine, readers = pipe(Peer("a", "worker", "c", "2"), READER)
         serving = asyncio.ensure_future(broker.serve_publish(readers, {"subscription": body["subscription"]}))
-        await mine.send({"task": "t-a", "stream": "stdout", "time": "", "data": b"half"})
+        await mine.send({"batch": [{"task": "t-a", "stream": "stdout", "time": "", "data": b"half"}]})
         if says_end:
             await mine.send({"end": True})
         await mine.close()

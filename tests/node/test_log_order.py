@@ -107,7 +107,6 @@ def test_manager_accepts_batches_and_keeps_only_the_nodes_own_frames() -> None:
             mine, theirs = pipe(Peer("a", "worker", "c", "2"), READER)
             jobs.append(asyncio.ensure_future(broker.serve_publish(theirs, {"subscription": key})))
             await mine.send({"batch": [own, {**own, "task": "t-b"}, {**own, "data": "text"}, 7]})
-            await mine.send(own)  # as a 0.7.0 agent does
             await mine.send({"end": True})
             await mine.close()
 
@@ -118,7 +117,7 @@ def test_manager_accepts_batches_and_keeps_only_the_nodes_own_frames() -> None:
 
         broker = LogBroker(placed("a", "b"), CountingEntropy(), lambda: "m1:2377", call, AgentNotifier(dict))
         received = [(item.task_id, item.data) async for item in flat(broker.read(("t-a",), LogQuery()))]
-        assert received == [("t-a", b"own")] * 2
+        assert received == [("t-a", b"own")]
         await stop_jobs([*jobs, *broker._background])
 
     in_virtual_time(read)

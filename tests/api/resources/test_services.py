@@ -9,7 +9,6 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model.objects import Resource, Service
-from swarmpy.plan.levels import FEATURE_LEVEL, PREVIOUS_LEVEL
 from swarmpy.state.changes import Put
 from tests.api.conftest import SPEC, Rig
 from tests.api.fakes import NO_LEADER
@@ -369,18 +368,14 @@ async def test_empty_resources_come_back_as_sent(rig: Rig) -> None:
     assert (await rig.call("GET", "/services/web"))[1]["Spec"]["TaskTemplate"]["Resources"] == {}
 
 
-@pytest.mark.parametrize("level", [PREVIOUS_LEVEL, FEATURE_LEVEL])
-async def test_only_a_change_of_its_spec_puts_a_node_update_out_of_sequence(rig: Rig, level: int) -> None:
+async def test_only_a_change_of_its_spec_puts_a_node_update_out_of_sequence(rig: Rig) -> None:
     control = rig.control
-    control.evolve([Put(replace(control.current.cluster, feature_level=level))])
     _, read = await rig.call("GET", "/nodes/host2")
     node = control.current.nodes[read["ID"]]
-    if level == FEATURE_LEVEL:
-        control.evolve([Put(replace(node, description=replace(node.description, mtu=1400)))])
+    control.evolve([Put(replace(node, description=replace(node.description, mtu=1400)))])
     assert (await rig.call("GET", "/nodes/host2"))[1]["Version"] == read["Version"]
     path = f"/nodes/host2/update?version={read['Version']['Index']}"
     assert (await rig.call("POST", path, read["Spec"] | {"Labels": {"a": "b"}}))[0] == 200
     status, body = await rig.call("POST", path, read["Spec"])
     assert (status, "update out of sequence" in body["message"]) == (500, True)
     assert (await rig.call("GET", "/nodes/host2"))[1]["Version"]["Index"] > read["Version"]["Index"]
-    assert (control.current.nodes[node.id].spec_version == node.spec_version) == (level == PREVIOUS_LEVEL)

@@ -1,16 +1,12 @@
 """A followed project that mounts its SQLite database as one file."""
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy import StackError
 from swarmpy.model import project_mounts
 from swarmpy.model.project_mounts import Database
-from swarmpy.plan.levels import PREVIOUS_LEVEL
-from swarmpy.state.changes import Put
 from tests.features.git.commits import commits
 from tests.features.git.path_harness import stack, warnings
-from tests.plan.harness import make_node
 
 __all__ = ["commits", "stack"]
 
@@ -101,13 +97,12 @@ def test_a_file_on_a_node_is_imported_first(stack):
 
 
 def deploy_before_upgrade(commits, *services):
-    upgraded = commits.state.cluster
-    older = make_node("older", feature_level=PREVIOUS_LEVEL)
-    commits.put(Put(older), Put(replace(upgraded, feature_level=PREVIOUS_LEVEL)))
+    """Deploy as releases before 0.8.0 did, which made no file a database."""
     commits.grant("host=shop.test")
     (commits.folder / "app.db").write_text(SQLITE)
-    assert "is read-only" in commits.push("\n  ".join(("services:", *services)))
-    commits.put(Put(upgraded))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("swarmpy.features.git.plan.paths._Paths._becomes_database", lambda *_: False)
+        assert "is read-only" in commits.push("\n  ".join(("services:", *services)))
 
 
 @pytest.mark.parametrize(

@@ -8,11 +8,9 @@ from msgspec.structs import replace
 
 from swarmpy.features.git.plan import stored_routes
 from swarmpy.model import commands as c
-from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import routes
 from swarmpy.model.objects import FollowSettings
 from swarmpy.plan.access.ownership import Owner
-from swarmpy.plan.levels import PREVIOUS_LEVEL
 from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Delete, Put
 from tests.features.git.commits import commits
@@ -180,18 +178,6 @@ def test_a_host_that_moves_to_another_stack_keeps_its_restrictions(commits):
     assert LOCAL in stored_routes.changed({}, ["web=shop.test,after=s_web"], [], running)["web"]
 
 
-def test_no_older_node_has_to_read_a_lifted_restriction(commits):
-    commits.follow("web=shop.test,port=80")
-    commits.push(SHOP)
-    commits.put(Put(replace(commits.state.cluster, feature_level=PREVIOUS_LEVEL)))
-    with pytest.raises(FailedPrecondition, match="on every node"):
-        commits.follow("web=shop.test,basic-auth=none")
-    web = commits.state.service_named("s_web")
-    spec = web.spec.replace("port=80", "port=80,allow=all")
-    with pytest.raises(FailedPrecondition, match="on every node"):
-        commits.submit(c.UpdateService(service=web.id, version=web.version, spec=spec))
-
-
 @pytest.mark.parametrize(
     ("keys", "path"),
     [
@@ -244,10 +230,3 @@ def test_network_mode_none_needs_no_grant_also_in_a_preview(commits):
     targets = [[one.target for one in item.view.task_template.networks] for item in commits.state.services]
     assert targets == [["none"], ["none"]]
     assert not invariants.check(commits.state)
-    commits.put(Put(replace(commits.state.cluster, feature_level=PREVIOUS_LEVEL)))
-    with pytest.raises(FailedPrecondition, match="on every node"):
-        commits.submit(
-            c.CreateService(
-                id="new", spec=commits.state.service_named("s_web").spec.replace("s_web", "other")
-            )
-        )

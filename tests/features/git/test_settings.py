@@ -1,14 +1,10 @@
 """What a change of settings deploys after a failed commit, and what outlasts `stack unfollow`."""
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.features.git.plan import polls, status
 from swarmpy.features.status.api.render import stack_names
 from swarmpy.model import commands as c
-from swarmpy.model.errors import FailedPrecondition
-from swarmpy.plan.levels import PREVIOUS_LEVEL
-from swarmpy.state.changes import Put
 from tests.features.git.commits import commits
 from tests.features.git.followed_stack import FOLLOW, HTTPS, git
 from tests.features.stacks.api_harness import stack
@@ -51,15 +47,6 @@ def test_an_unfollowed_stack_is_neither_polled_nor_listed(commits):
     commits.submit(c.RecordPoll(stack="s", at=commits.now, heads={"main": "a", "": "a"}))
     assert (list(commits.state.builds), stack_names(commits.state)) == ([], set())
     assert not polls.schedule(commits.state, {}, 0)
-
-
-def test_unfollowing_loses_nothing_during_an_upgrade(commits):
-    commits.follow(variables={"KEY": "value"})
-    commits.state = commits.state.with_changes(
-        [Put(replace(commits.state.cluster, feature_level=PREVIOUS_LEVEL))]
-    )
-    with pytest.raises(FailedPrecondition, match="on every node"):
-        commits.submit(c.UnfollowStack(stack="s"))
 
 
 @pytest.mark.usefixtures("deploy")

@@ -15,7 +15,7 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels import routes
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan.http_routes import pages
-from swarmpy.plan.levels import FEATURE_LEVEL, PREVIOUS_LEVEL
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.network import tables
 from swarmpy.state.changes import Put
 from tests.features.routes.plan_harness import Cluster
@@ -87,18 +87,6 @@ def test_all_pages_together_have_a_limit(monkeypatch):
     deploy(stage, "error-page=oops")
     with pytest.raises(ClusterError, match="pages of all routes"):
         deploy(stage, "error-page=oops", name="other")
-
-
-def test_pages_and_senders_wait_for_the_upgrade():
-    stage = cluster(PREVIOUS_LEVEL)
-    stage.deploy("plain", "plain.test,port=80")
-    assert not proxy_config(stage.table(), None).logs_senders
-    with pytest.raises(ClusterError, match="maintenance pages need swarmpy"):
-        deploy(stage, "error-page=oops")
-    before = stage.state
-    stage.put(Put(replace(before.cluster, feature_level=FEATURE_LEVEL)))
-    assert stage.ingress in tables.affected_networks(before, stage.state)
-    assert proxy_config(stage.table(), None).logs_senders
 
 
 @pytest.mark.parametrize("path", ["", "/", "../x", "/a b", "/a\nb", "/a'b", "/$x", "//x"])

@@ -135,13 +135,6 @@ def test_what_cannot_be_shared_is_named(h):
     assert "image volumes of s_db is skipped: each task of that service has its own" in warnings
 
 
-def test_nothing_new_is_stored_before_the_upgrade_is_complete(h):
-    h.set_node("w1", about={"feature_level": levels.PREVIOUS_LEVEL})
-    h.put(Put(replace(h.state.cluster, feature_level=levels.PREVIOUS_LEVEL)))
-    assert "upgrade is not complete" in h.up(db=DB, backup={"volumes_from": ["db"]})
-    assert (h.mounts(), "volumes-from" in h.task().template) == ({"/data": "s_data"}, False)
-
-
 @pytest.mark.parametrize("entry", ["bd", "container:outside"])
 def test_an_unknown_source_refuses_only_a_new_service(h, entry):
     with pytest.raises(deploy.StackError, match="the file deploys no such service"):

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.kinds import BIND_SOURCE
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
@@ -70,13 +71,13 @@ def follow_status(h):
     h.deploy(json.dumps(raw))
 
 
-def before_the_gate(affinity="preferred"):
+def of_an_old_release(affinity="preferred"):
     h = Outages()
-    h.put(Put(replace(h.state.cluster, volume_affinity=affinity, feature_level=levels.PREVIOUS_LEVEL)))
+    h.put(Put(replace(h.state.cluster, volume_affinity=affinity, feature_level=levels.PREVIOUS_LEVEL - 1)))
     return h
 
 
-def open_gate(h):
+def adopt_defaults(h):
     h.advance(1)
     opened = replace(
         h.state.cluster, volume_affinity="auto", feature_level=levels.FEATURE_LEVEL, upgraded_at=h.now
@@ -381,7 +382,7 @@ def test_start_first_overlaps_only_what_is_no_known_database(storage, image, ove
 @pytest.mark.parametrize("default", ["preferred", "none"])
 @pytest.mark.parametrize("case", [*WITH_DATA.values(), *REMOTE.values(), {"text": spec("db", image="mysql")}])
 def test_data_on_a_node_that_is_too_old_is_waited_for(case, default):
-    h, home = started(**case, h=before_the_gate(default))
+    h, home = started(**case, h=of_an_old_release(default))
     h.set_node(home, about={"swarmpy_version": "0.2.0", "feature_level": 1})
     lose(h, home)
     assert h.where() == []
@@ -391,7 +392,7 @@ def test_data_on_a_node_that_is_too_old_is_waited_for(case, default):
 
 
 def test_a_task_goes_on_when_its_node_first_reports_a_boot_id():
-    h = before_the_gate()
+    h = of_an_old_release()
     for host in HOSTS:
         h.set_node(host, about={"boot_id": ""})
     _, home = started(stateful(), h=h)
@@ -405,7 +406,7 @@ def test_a_task_goes_on_when_its_node_first_reports_a_boot_id():
 
 @pytest.mark.parametrize("kind", ["empty", "cache", "replicas", "none", "read-only", "several writers"])
 def test_other_tasks_leave_a_node_that_is_too_old(kind):
-    h, home = started(**FAILING_OVER[kind], h=before_the_gate())
+    h, home = started(**FAILING_OVER[kind], h=of_an_old_release())
     count = len(h.where())
     h.set_node(home, about={"swarmpy_version": "0.6.0", "feature_level": 5})
     lose(h, home)
@@ -414,15 +415,16 @@ def test_other_tasks_leave_a_node_that_is_too_old(kind):
 
 @pytest.mark.parametrize("kind", WITH_DATA)
 def test_the_upgrade_protects_running_tasks_without_touching_them(kind):
-    h, home = started(**WITH_DATA[kind], h=before_the_gate())
+    h, home = started(**WITH_DATA[kind], h=of_an_old_release())
     if kind == "anonymous":
         report(h, path="/0", declared=True)
-    assert not h.state.bind_sources
     [task] = h.slots()
     h.put(
-        Put(replace(task, volumes_recorded=False)), *(Delete("volume", item.id) for item in h.state.volumes)
+        Put(replace(task, volumes_recorded=False, binds_recorded=False)),
+        *(Delete("volume", item.id) for item in h.state.volumes),
+        *(Delete(BIND_SOURCE.name, item.id) for item in h.state.bind_sources),
     )
-    open_gate(h)
+    adopt_defaults(h)
     assert [item.id for item in h.tasks()] == [task.id]
     before = {item.source for item in data.classify(h.state, h.slots()[0])}
     h.set_node(home, state=NodeState.DOWN)
@@ -437,11 +439,11 @@ def test_the_upgrade_protects_running_tasks_without_touching_them(kind):
 
 @pytest.mark.parametrize("case", [*WITH_DATA.values(), *REMOTE.values()])
 def test_the_same_spec_and_a_rollback_are_admitted_after_the_upgrade(case):
-    h, _ = started(**case, h=before_the_gate())
+    h, _ = started(**case, h=of_an_old_release())
     raw = json.loads(case["text"])
     raw["TaskTemplate"]["ContainerSpec"]["Env"] = ["RELEASE=2"]
     _, home = started(**case | {"text": json.dumps(raw)}, h=h)
-    open_gate(h)
+    adopt_defaults(h)
     service = h.service("db")
     h.submit(
         c.UpdateService(service=service.id, version=service.version, spec=service.spec, rollback="previous")
@@ -455,10 +457,10 @@ def test_the_same_spec_and_a_rollback_are_admitted_after_the_upgrade(case):
 
 
 def test_each_replica_keeps_the_anonymous_volume_that_it_had_before_the_upgrade():
-    h, _ = started(stateful(replicas=2, mounts=[mount("")]), h=before_the_gate())
+    h, _ = started(stateful(replicas=2, mounts=[mount("")]), h=of_an_old_release())
     for slot, name in enumerate((NAME, OTHER)):
         report(h, name, "/0", slot=slot, declared=True)
-    open_gate(h)
+    adopt_defaults(h)
     h.deploy(stateful(replicas=0, mounts=[mount("")]))
     h.deploy(stateful(replicas=3, mounts=[mount("")], image="app:2"))
     sources = [item.source for task in h.slots() for item in data.classify(h.state, task)]
@@ -466,13 +468,13 @@ def test_each_replica_keeps_the_anonymous_volume_that_it_had_before_the_upgrade(
 
 
 def test_the_upgrade_gathers_no_readers_until_a_task_is_replaced():
-    h = before_the_gate()
+    h = of_an_old_release()
     reader = web(mounts=[mount() | {"ReadOnly": True}], labels={NAMESPACE_LABEL: "shop"})
     h.deploy(reader)
     [first] = h.where("web")
     h.deploy(worker(name="db", mounts=[mount()], template=on(other_than(first))))
     before = {task.id for task in h.tasks()}
-    open_gate(h)
+    adopt_defaults(h)
     assert {task.id for task in h.tasks()} == before
     h.deploy(worker(name="db", mounts=[mount()], template=on(other_than(first)), image="db:2"))
     h.settle()

@@ -90,11 +90,9 @@ def load_core(source_hash: str = CORE_SHA256) -> ModuleType:
             f"{source_hash[:12]}…); install pysyncobj==0.3.17"
         )
     name = "pysyncobj.syncobj_driven_by_swarmpy"
-    spec = importlib.util.spec_from_loader(name, loader=None, origin=path)
+    spec = importlib.util.spec_from_file_location(name, path)
     assert spec is not None
     module = importlib.util.module_from_spec(spec)
-    module.__dict__["__package__"] = "pysyncobj"
-    module.__dict__["__file__"] = path
     sys.modules[name] = module
     exec(compile(source, path, "exec"), module.__dict__)  # noqa: S102 - the bytes verified above
     module.__dict__.update(
