@@ -208,6 +208,8 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
     """As long as the volume has it, this restic snapshot has its files."""
     cost: int = 0
     """The CPU time (ns) that its node spent on it, if that may delay its next snapshot."""
+    copy: int = 0
+    """As in `VolumeRestore`. No stored manifest has it."""
 
     @property
     def part(self) -> Part:

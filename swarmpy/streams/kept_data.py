@@ -9,6 +9,8 @@ from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, Protocol
 
+from msgspec.structs import replace
+
 from swarmpy.model.commands import AnyCommand, Result, StartSnapshot
 from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.ids import SHORT_ID_LENGTH, derive_id
@@ -16,8 +18,8 @@ from swarmpy.model.labels.snapshots import RELEASE_LABEL
 from swarmpy.model.objects import Node, Snapshot, SnapshotScope, VolumeSnapshot
 from swarmpy.model.snapshots import is_path
 from swarmpy.model.streams import snapshots as ss
-from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import history
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.releases import history, local_copies
 from swarmpy.plan.volumes import saved
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.saved import Key
@@ -64,11 +66,15 @@ def _takes_snapshots(state: ClusterState) -> bool:
     return state.cluster is not None and state.cluster.snapshots is not None
 
 
-async def keep(control: Control, scope: SnapshotScope, timeout: float | None = None) -> Kept:
+async def keep(
+    control: Control, scope: SnapshotScope, timeout: float | None = None, required: Iterable[Key] = ()
+) -> Kept:
     """Take a snapshot. One before a release has only its local copies on return."""
     state = await control.read_state()
     key = derive_id("snapshot", state.version, *scope.tags, *(node_id for _, node_id in scope.volumes))
     run = Snapshot(id=key, scope=scope, requested_at=state.at)
+    if gate_is_open(state):
+        run = replace(run, required=tuple(sorted(required)))
     warnings: tuple[str, ...] = ()
     try:
         async with asyncio.timeout(timeout):
@@ -107,11 +113,18 @@ async def keep_volumes(
 
 async def before_release(control: Control, need: Need) -> Kept:
     """Wait until the release may begin. Raises FailedPrecondition if it may not."""
-    if not _takes_snapshots(await control.read_state()):
-        return Kept()
-    kept = await keep(control, need.scope, RELEASE_WAIT)
     state = await control.read_state()
-    failed = [one for one in kept.errors if one in need.required and is_reachable(state.nodes.get(one[1]))]
+    if not _takes_snapshots(state):
+        return Kept()
+    failing: dict[Key, str] = {}
+    if need.is_rollback:  # it does not wait for a copy that is likely to fail
+        entries = saved.volume_entries(state).items()
+        failing = {key: entry.error for key, entry in entries if entry.error and key in need.scope.volumes}
+    scope = replace(need.scope, volumes=tuple(key for key in need.scope.volumes if key not in failing))
+    kept = await keep(control, scope, RELEASE_WAIT, need.required)
+    kept.warnings += [saved.without_snapshot(state, key, error) for key, error in failing.items()]
+    state = await control.read_state()
+    failed = sorted(kept.errors.keys() & need.required.keys() - local_copies.after_failures(state))
     if failed:
         services = ", ".join(sorted(set().union(*(need.required[one] for one in failed))))
         raise FailedPrecondition(
@@ -154,6 +167,7 @@ async def copy_ahead(open_stream: OpenStream, state: ClusterState, stack: str) -
             changing=names,
             freeze_timeout=1,
             command_timeout=0,
+            holds=local_copies.on_node(state, node.id),
         )
         async with open_call(open_stream, node, ss.SAVE, params) as stream:
             while "progress" in await stream.recv():  # it is closed at `ready`, before any freeze

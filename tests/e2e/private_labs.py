@@ -22,7 +22,7 @@ def pair() -> Iterator[Cluster]:
 
 @contextmanager
 def new_lab(name, **options):
-    lab = labs.up(f"{name}-{os.getpid()}", print, managers=1, owned=True, **options)
+    lab = labs.up(f"{name}-{os.getpid()}", print, owned=True, **{"managers": 1} | options)
     try:
         yield Cluster(lab)
     finally:

@@ -1,7 +1,8 @@
 """The local copies that snapshots keep beside volumes, and their removal when anything else needs the space.
 
-Between snapshots, a copy only makes the next one faster. During one, it may be the only copy of that moment,
-so the snapshot holds a shared lock on the volume's directory, and a locked copy is left alone.
+Between snapshots, a copy only makes the next one faster. Whoever works on it has a shared lock on the
+volume's directory, and a locked copy is left alone. A copy that is a way back has a record, and goes only
+when the disk is full.
 """
 
 import fcntl
@@ -12,10 +13,28 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import msgspec
+
+from swarmpy.model import decoding
+from swarmpy.model.streams.snapshots import CopyRecord
+
 logger = logging.getLogger(__name__)
 
 DIRECTORY = "swarmpy-copy"
 """In the Engine's directory for a volume, beside `_data`."""
+
+
+def record_path(copy: Path) -> Path:
+    """Return the path of a copy's record."""
+    return copy.with_suffix(".json")
+
+
+def read_record(copy: Path) -> CopyRecord | None:
+    """Return a copy's record, or None if it has no readable one. Blocks, and raises OSError."""
+    try:
+        return decoding.from_json(record_path(copy).read_bytes(), CopyRecord)
+    except FileNotFoundError, msgspec.MsgspecError:
+        return None
 
 
 @contextmanager
@@ -28,14 +47,20 @@ def lock_file(copy: Path) -> Iterator[int]:
         os.close(descriptor)
 
 
-def give_way(volumes: Path, has_room: Callable[[], bool]) -> None:
-    """Remove unused copies from the Engine's directory `volumes` until `has_room` is true. Blocks."""
+def give_way(volumes: Path, has_room: Callable[[], bool], *, held: bool = False) -> None:
+    """Remove unused copies from the Engine's directory `volumes` until `has_room` is true. Blocks.
+
+    With `held`, those that are a way back go too, unless a restore has begun.
+    """
     for copy in volumes.glob(f"*/{DIRECTORY}"):
         if has_room():
             return
         # It may be in use, or have been removed with its volume.
         with suppress(OSError), lock_file(copy) as descriptor:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if (record := read_record(copy)) and not (held and record.state == "complete"):
+                continue
+            record_path(copy).unlink(missing_ok=True)
             shutil.rmtree(copy)
             logger.info("local copy removed for disk space: volume=%s", copy.parent.name)
 

@@ -2,22 +2,10 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Literal, Protocol
+from typing import Protocol
 
-import msgspec
-
+from swarmpy.model.streams.snapshots import CopyRecord
 from swarmpy.model.streams.volumes import LocalVolume, Pass
-
-
-class CopyRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node stores beside the copy of a volume."""
-
-    number: int
-    state: Literal["copying", "complete", "restoring", "restored"]
-    suffix: str = ""
-    """That of the restore, which it also identifies."""
-    replaced: int = 0
-    """The `identity` of the data that the restore replaces."""
 
 
 class Copies(Protocol):

@@ -27,7 +27,7 @@ from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.commands import check_data
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.releases import data, history
+from swarmpy.plan.releases import data, history, local_copies
 from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import repositories
 from swarmpy.state.cluster_state import ClusterState
@@ -122,6 +122,11 @@ class DataRollbackApi:
         return state
 
     async def _manifests(self, state: ClusterState, following: Release) -> list[Manifest]:
+        """Return what the repository has from before the release, and then what only the nodes have."""
+        runs = choice.preceding_runs(state, following)
+        local = [local_copies.manifest_of(state, run) for run in runs if run.local_keys]
+        if local and not any(run.restic_id for run in runs):
+            return local
         restic = self._restic()
         found = []
         with restic_errors():
@@ -131,7 +136,7 @@ class DataRollbackApi:
                     manifest = await read_manifest(restic, repository, item.id)
                     found.append(manifest.without(erased_ids(listing)))
                 if found:
-                    return found
+                    return [*found, *local]
         raise FailedPrecondition(
             f"there is no snapshot from just before release {following.number}: it has expired, or was not "
             "taken. Choose another in 'swarmpy snapshot ls', and use 'swarmpy snapshot restore --at'"

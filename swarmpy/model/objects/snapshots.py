@@ -114,6 +114,8 @@ class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):
     left_out: LeftOut = ""
     space: int = 0
     """The bytes that its snapshots take on all nodes, in the built-in repository."""
+    local: bool = False
+    """Whether it is not stored yet, so that only the node's local copy has it."""
 
 
 SnapshotReason = Literal["request", "release", "replaced", "removed"]
@@ -175,6 +177,10 @@ class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
     """None if it is of the whole cluster."""
     copied_at: int = 0
     """Before a release, when the nodes had local copies of all its volumes."""
+    copy: int = 0
+    """The number under which the nodes hold those copies until they are stored (cluster time, ns)."""
+    required: tuple[tuple[str, str], ...] = ()
+    """The volumes without whose copy the release fails."""
 
     @property
     def ended(self) -> bool:
@@ -185,6 +191,11 @@ class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
     def keys(self) -> tuple[tuple[str, str], ...]:
         """The volumes of its scope."""
         return self.scope.volumes if self.scope else ()
+
+    @property
+    def local_keys(self) -> list[tuple[str, str]]:
+        """The volumes that it has only as local copies."""
+        return [(one.name, one.node_id) for one in self.volumes if one.local]
 
     @property
     def precedes_release(self) -> bool:

@@ -101,6 +101,8 @@ class VolumeRestore(StrictStruct, frozen=True, kw_only=True):
     """Where the snapshot is, as in `SavedVolume`."""
     skips_snapshot: bool = False
     """Whether the data that it overwrites is not kept."""
+    copy: int = 0
+    """The number of the target's local copy, if that is read because the snapshot is not stored."""
 
 
 class Volume(Object, frozen=True, kw_only=True, tag="volume"):

@@ -4,7 +4,7 @@
 |---|---|
 | `SAVE` | < `ready`; > `freeze` with the parents by volume; < `frozen`; > `thaw`; < the reply |
 | | if deferred, before the reply: < `copied` with whether all volumes are, but for those with an error |
-| | in `failed`; > `store` with `StoreParams` |
+| | in `failed`, and with `frozen_for`; > `store` with `StoreParams`, unless all copies are held |
 | `RELAY` | < `url`; then for each of restic's requests: < `request`, its body as `data`, `end`; |
 | | > `status` and `size`, `data`, `end` with whether it is complete, each with the `id` |
 
@@ -12,6 +12,7 @@ During a `SAVE`, the agent also sends `progress` at any time. It stops as soon a
 """
 
 import re
+from typing import Literal
 
 import msgspec
 
@@ -24,6 +25,29 @@ FREEZE = "freeze"
 UNCHANGED = "unchanged"
 COMMAND = "command"
 EXCLUDED = "excluded"
+
+
+class CopyRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """Holds a volume's local copy for the snapshot or the checkpoint with this `number`."""
+
+    number: int
+    state: Literal["copying", "complete", "restoring", "restored"]
+    suffix: str = ""
+    """That of a checkpoint's restore, which it also identifies."""
+    replaced: int = 0
+    """The inode number of the data that the restore replaces."""
+
+
+class Holds(msgspec.Struct, frozen=True, kw_only=True):
+    """The copies that a node must keep, by volume and number, in the cluster state of the time `at`."""
+
+    at: int = 0
+    copies: tuple[tuple[str, int], ...] = ()
+
+    def has_ended(self, name: str, record: CopyRecord) -> bool:
+        """Return whether the record no longer counts. A request cannot end a hold that is newer than it."""
+        is_known = record.number <= self.at
+        return is_known and (name, record.number) not in self.copies and record.state != "restoring"
 
 
 class ProbeParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,6 +87,13 @@ class SaveParams(msgspec.Struct, frozen=True, kw_only=True):
     """Whether to fail at once if a freeze of these volumes has timed out lately."""
     deferred: bool = False
     """Whether the repositories and parents follow after the freeze, which then does not depend on them."""
+    holds: Holds = Holds()
+    copy: int = 0
+    """The number under which a deferred save holds its copies."""
+    from_copy: int = 0
+    """The number of the held copies that are stored in place of the volumes."""
+    is_stopped: bool = False
+    """Whether the tasks have stopped, so that a volume whose copy is held can be read directly."""
 
 
 class StoreParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,6 +125,10 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     disturbed: bool = False
     fingerprint: str = ""
     cost: int = 0
+    held: bool = False
+    """Whether it failed because its copy is held for another snapshot or a checkpoint."""
+    gone: bool = False
+    """Whether it failed because the held copy no longer exists."""
 
 
 class SaveReply(msgspec.Struct, frozen=True):
@@ -115,9 +150,17 @@ class BindsReply(msgspec.Struct, frozen=True):
 
 
 class CleanParams(msgspec.Struct, frozen=True, kw_only=True):
-    """Removes the local copies of all volumes but `keep`."""
+    """Removes the local copies of all volumes but `keep`, unless they are held."""
 
     keep: tuple[str, ...] = ()
+    holds: Holds = Holds()
+
+
+class ReleaseParams(msgspec.Struct, frozen=True, kw_only=True):
+    """Lets the volumes' copies give way again, unless they are still held."""
+
+    volumes: tuple[str, ...]
+    holds: Holds
 
 
 class Lock(msgspec.Struct, frozen=True, kw_only=True):
@@ -158,5 +201,6 @@ PROBE = NodeCall("snapshot.probe", ProbeParams, ProbeReply, timeout=120.0)
 SAVE = NodeCall("snapshot.save", SaveParams, SaveReply, timeout=None)
 BINDS = NodeCall("snapshot.binds", BindsParams, BindsReply, timeout=None)
 CLEAN = NodeCall("snapshot.clean", CleanParams, Done, timeout=120.0)
+RELEASE = NodeCall("snapshot.release", ReleaseParams, Done, timeout=10.0)
 LOCKS = NodeCall("snapshot.locks", LocksParams, LocksReply, timeout=10.0)
 RELAY = NodeCall("snapshot.relay", Empty, Empty, timeout=None)

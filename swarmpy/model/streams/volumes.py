@@ -154,6 +154,13 @@ class RestoreParams(msgspec.Struct, frozen=True, kw_only=True):
     target: ImportParams
 
 
+class WriteBackParams(msgspec.Struct, frozen=True, kw_only=True):
+    """Gives the volume `target` the files of its local copy with the number `copy`. It runs as `RESTORE`."""
+
+    copy: int
+    target: ImportParams
+
+
 class Checksum(msgspec.Struct):
     """The length and CRC-32C of an archive."""
 
@@ -180,3 +187,4 @@ IMPORT = NodeCall("volume.import", ImportParams, Done, timeout=None)
 SEND = NodeCall("volume.send", VolumeParams, Empty, timeout=None)
 RECEIVE = NodeCall("volume.receive", ImportParams, Done, timeout=None)
 RESTORE = NodeCall("volume.restore", RestoreParams, Done, timeout=None)
+WRITE_BACK = NodeCall("volume.write-back", WriteBackParams, Done, timeout=None)

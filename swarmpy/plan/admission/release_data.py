@@ -31,6 +31,7 @@ class Need:
     scope: SnapshotScope
     required: dict[Key, set[str]]
     """The volumes without whose copy the release fails, each with the services that make it so."""
+    is_rollback: bool = False
 
 
 def need(state: ClusterState, commands: Iterable[AnyCommand], *, rollback: bool = False) -> Need | None:
@@ -50,14 +51,14 @@ def need(state: ClusterState, commands: Iterable[AnyCommand], *, rollback: bool 
         if rollback or spec.labels.get(RELEASE_LABEL) == "optional":
             continue
         for key, users in data.items():
-            if is_unscheduled_job(spec) or writers(state, key[0], users) == {spec.name}:
+            if is_unscheduled_job(spec) or spec.name in writers(state, key[0], users):
                 required.setdefault(key, set()).add(spec.name)
     last = history.latest(state, stack)
     number = (
         last.number if last else bool(members)
     ) + 1  # a stack without history is first recorded as it is
     scope = SnapshotScope(reason="release", stack=stack, volumes=tuple(data), release=number if stack else 0)
-    return Need(scope, required) if data else None
+    return Need(scope, required, rollback) if data else None
 
 
 def within(state: ClusterState, wanted: Need, release: Release) -> Need | None:
@@ -73,7 +74,11 @@ def within(state: ClusterState, wanted: Need, release: Release) -> Need | None:
     }
     older = (one for one in state.volumes if one.created_at < release.created_at)
     keys = {(one.name, one.node_id) for one in older}.intersection(scope.volumes) - covered
-    return Need(replace(scope, volumes=tuple(sorted(keys))), wanted.required) if keys else None
+    return (
+        Need(replace(scope, volumes=tuple(sorted(keys))), wanted.required, wanted.is_rollback)
+        if keys
+        else None
+    )
 
 
 def _risky_spec(state: ClusterState, command: AnyCommand) -> ServiceSpec | None:

@@ -67,6 +67,7 @@ def restore_from(entry: SavedVolume, restore_id: str) -> VolumeRestore:
         labels=entry.labels,
         total=entry.size,
         directory=entry.directory,
+        copy=entry.copy,
     )
 
 

@@ -70,7 +70,9 @@ def data_of(state: ClusterState, services: Set[str]) -> dict[Key, set[str]]:
 
 def is_copied(entry: VolumeSnapshot) -> bool:
     """Return whether the snapshot before a release makes a local copy of the volume."""
-    return entry.method == FREEZE or (entry.method == UNCHANGED and entry.size <= MAX_QUIET_COPY)
+    if entry.error or entry.method == FREEZE:
+        return True
+    return entry.method == UNCHANGED and entry.size <= MAX_QUIET_COPY
 
 
 def failures(run: Snapshot) -> dict[Key, str]:

@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from swarmpy.features.checkpoints.port import CheckpointPorts, CopyRecord
+from swarmpy.features.checkpoints.port import CheckpointPorts
+from swarmpy.model.streams.snapshots import CopyRecord
 from swarmpy.model.streams.volumes import LocalVolume, Pass
 from swarmpy.ports import VolumeError
 from swarmpy.sim.fakes.dockerd import Dockerd

@@ -10,8 +10,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
-from swarmpy.features.checkpoints.port import CopyRecord
 from swarmpy.model.streams.bind_sources import Source
+from swarmpy.model.streams.snapshots import CopyRecord
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
@@ -54,6 +54,7 @@ class VolumeStorage:
     copy_records: dict[str, CopyRecord] = field(default_factory=dict)
     exchanges: dict[str, int] = field(default_factory=dict)
     """These three belong to checkpoints.py."""
+    holds: dict[str, CopyRecord] = field(default_factory=dict)
     free_bytes: int = 1 << 40
     has_rsync: bool = True
 
@@ -215,6 +216,7 @@ class SimVolumes:
         self._storage.marks.pop(name, None)
         self._storage.copies.pop(name, None)
         self._storage.copy_records.pop(name, None)
+        self._storage.holds.pop(name, None)
         self._storage.options.pop(name, None)
 
     async def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes]:

@@ -363,6 +363,32 @@ def test_nothing_changes_unless_the_present_data_is_kept(shop, monkeypatch):
     shop.after_two_releases(scenario)
 
 
+@pytest.mark.parametrize("victim", ["", "leader", "w1"])
+def test_a_rollback_uses_the_local_copies_while_the_repository_is_down(shop, monkeypatch, victim):
+    async def refuse(*_, **__):
+        raise ResticError("connection refused")
+
+    async def scenario():
+        shop.is_watching = False
+        await shop.deploy(1)
+        for name, node in HOMES.items():
+            shop.box(node).volumes.content[name] = shop.early[name] = b"good"
+        monkeypatch.setattr(type(shop.stage.restic), "snapshots", refuse)
+        await shop.deploy(2)
+        await shop.roll_back(to=3, no_snapshot=True)
+        if victim:
+            while shop.content()["data"].endswith(b"2"):
+                await asyncio.sleep(0.02)
+            box = shop.box(shop.leader if victim == "leader" else victim)
+            box.kill()
+            await asyncio.sleep(45)
+            box.start()
+        assert (await shop.ended()).state == "succeeded"
+        shop.assert_version(b"1")
+
+    shop.after_two_releases(scenario)
+
+
 def test_a_job_that_keeps_trying_does_not_run_on_the_restored_data(shop):
     async def scenario():
         shop.is_watching = False

@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.api.context import ApiContext
 from swarmpy.api.resources.services import ServicesApi
@@ -138,6 +137,20 @@ class Shop(ClusterHarness):
 
         self.monkeypatch.setattr(self.restic, "snapshots", refuse)
 
+    def break_uploads(self, tag="volume"):
+        backup = self.restic.backup
+
+        async def refuse(*arguments, tags, **options):
+            if tag in tags:
+                raise ResticError("the storage is full")
+            return await backup(*arguments, tags=tags, **options)
+
+        self.monkeypatch.setattr(self.restic, "backup", refuse)
+
+    @property
+    def copy(self):
+        return self.restic.directories["/w1/data"]
+
     def break_copies(self):
         async def refuse(*_):
             raise VolumeError("no room for a copy")
@@ -250,19 +263,85 @@ def test_a_volume_without_a_copy_stops_a_release_although_its_companion_has_one(
     run(shop, scenario)
 
 
-def test_data_that_is_unprotected_excluded_or_out_of_reach_holds_nothing_up(shop):
+def test_each_release_tries_afresh_to_copy_data_whose_last_snapshot_failed(shop):
     async def scenario():
         shop.break_copies()
         await shop.snapshot_all()
         await asyncio.sleep(10)
-        assert "no room" in (await shop.release("shop_a", job=True))[0][0]
-        excluding = SnapshotSettings(repository=replace(REPOSITORY, location="/other"), exclude=("data",))
-        await shop.submit(c.ConfigureSnapshots(settings=excluding))
-        assert (await shop.release("shop_b", job=True))[0] == []
+        with pytest.raises(FailedPrecondition, match="no room"):
+            await shop.release("shop_a", job=True)
+        shop.monkeypatch.undo()
+        assert (await shop.release("shop_a", job=True))[0] == []
+        await asyncio.sleep(5)
+        assert await shop.stored((await shop.scoped())[-1].id)
+
+    run(shop, scenario)
+
+
+def test_a_job_waits_for_a_daemon_that_is_away_and_then_fails_unless_the_data_is_exempt(shop):
+    async def scenario():
         shop.box("w1").kill()
+        await asyncio.sleep(8)
+        shop.stage.loop.call_later(5, shop.box("w1").start)
+        assert (await shop.release("shop_a", job=True))[0] == []
+        await asyncio.sleep(5)
+        shop.box("w1").kill()
+        await asyncio.sleep(8)
+        with pytest.raises(FailedPrecondition, match=f"data on node w1.*shop_b the label {RELEASE_LABEL}"):
+            await shop.release("shop_b", job=True)
+        (warning,), seconds = await shop.release("shop_b", job=True, labels={RELEASE_LABEL: "optional"})
+        assert (warning.endswith("the node is down"), seconds < 1) == (True, True)
+        excluding = SnapshotSettings(repository=REPOSITORY, exclude=("data",))
+        await shop.submit(c.ConfigureSnapshots(settings=excluding))
+        assert (await shop.release("shop_c", job=True))[0] == []
+
+    run(shop, scenario)
+
+
+def test_only_a_release_that_needs_a_copy_replaces_one_that_is_not_stored(shop):
+    async def scenario():
+        await shop.snapshot_all()
+        await asyncio.sleep(10)
+        shop.break_uploads()
+        await shop.release("shop_db", image="web:2", volume="data")
         await asyncio.sleep(20)
-        assert (await shop.release("blog_c", job=True))[0][0].endswith("the node is down")
-        assert not await shop.scoped()
+        await shop.snapshot_all()
+        await asyncio.sleep(20)
+        await shop.spawn(copy_ahead(shop.control("m1").open_stream, await shop.state(), "shop"))
+        (warning,), _ = await shop.release("shop_web", image="web:2")
+        assert "is the way back from an earlier release" in warning
+        assert (b"2" in shop.copy, b"2" in shop.data) == (False, True)
+        await asyncio.sleep(300)
+        state = await shop.state()
+        (problem,) = lost_copies(SimpleNamespace(state=state, now=state.at, wall=shop.box("m1").clock.now()))
+        assert (problem.name, "the storage is full" in problem.detail) == ("data", True)
+        assert (await shop.release("shop_job", job=True))[0] == []
+        assert b"2" in shop.copy
+        shop.monkeypatch.undo()
+        await shop.snapshot_all()
+        await asyncio.sleep(20)
+        first, *_, last = await shop.scoped()
+        assert (first.state, first.local_keys, last.state) == ("failed", [], "complete")
+        assert "its local copy was replaced" in first.errors[0]
+        assert history(await shop.state())[-1].state == "complete"
+
+    run(shop, scenario)
+
+
+def test_a_volume_that_cannot_be_stored_does_not_keep_its_companion_from_being_stored(shop):
+    async def scenario():
+        await shop.release("shop_db", volume="data,wal")
+        await asyncio.sleep(30)
+        shop.break_uploads("volume=wal")
+        await shop.release("shop_job", job=True)
+        await asyncio.sleep(5)
+        first, rest = await shop.scoped()
+        assert (first.local_keys, [name for name, _ in rest.local_keys]) == ([], ["wal"])
+        assert list(shop.box("w1").volumes.holds) == ["wal"]
+        shop.monkeypatch.undo()
+        await asyncio.sleep(20)
+        assert [one.state for one in await shop.scoped()] == ["partial", "complete"]
+        assert not shop.box("w1").volumes.holds
 
     run(shop, scenario)
 
@@ -301,20 +380,26 @@ def test_releases_do_not_wait_for_other_work_which_still_ends(shop, long_work):
     run(shop, scenario)
 
 
-def test_a_new_leader_never_stores_later_data_as_that_before_a_release(monkeypatch):
+@pytest.mark.parametrize("victim", ["leader", "w1"])
+def test_an_interrupted_upload_resumes_with_the_data_from_before_the_release(monkeypatch, victim):
     shop = Shop(monkeypatch, managers=3)
 
     async def scenario():
         leader = next(name for name in ("m1", "m2", "m3") if shop.box(name).is_leader())
         shop.server = "m2" if leader == "m1" else "m1"
         shop.slow_down("backup", 5)
+        before = shop.data
         await shop.release("shop_db", image="web:2", volume="data")
-        shop.box(leader).kill()
-        await asyncio.sleep(30)
-        assert [(one.state, one.restic_id) for one in await shop.scoped()] == [("failed", "")]
-        state = await shop.state()
-        (problem,) = lost_copies(SimpleNamespace(state=state, now=state.at))
-        assert "the leader changed" in problem.detail
+        await asyncio.sleep(2)
+        box = shop.box(leader if victim == "leader" else victim)
+        box.kill()
+        await asyncio.sleep(45)
+        box.start()
+        await asyncio.sleep(45)
+        (snapshot,) = await shop.scoped()
+        kept = await shop.stored(snapshot.id)
+        assert (snapshot.state, kept.startswith(before), b"2" in kept) == ("complete", True, False)
+        assert b"2" in shop.data
 
     run(shop, scenario)
 

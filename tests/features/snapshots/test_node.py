@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from swarmpy.features.snapshots.leader import capture
 from swarmpy.features.snapshots.plan import schedule, status, verification
 from swarmpy.features.snapshots.plan.problems import snapshot_problems
-from swarmpy.features.snapshots.port.live_volumes import Writer
+from swarmpy.features.snapshots.port.live_volumes import CopyLocks, Writer
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, ResticError, Saved
 from swarmpy.model.commands import (
     ConfigureSnapshots,
@@ -42,6 +42,7 @@ class Node:
 
     def __init__(self, test, machine):
         self.test, self.machine, self.frozen = test, machine, False
+        self.locks = CopyLocks()
 
     binds = SimBinds()
 
@@ -54,6 +55,9 @@ class Node:
             for item in self.machine.dockerd.containers.values()
             if item.state == "running" and set(mounted_volumes(item)) & set(names)
         ]
+
+    async def read_record(self, _volume):
+        return None
 
     async def fingerprint(self, _volume, _quiet):
         return ""

@@ -15,9 +15,9 @@ from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.volumes import copies, files, rsync
 from swarmpy.adapters.volumes.engine import RESERVED_BYTES, Replacer, create_volume, volume_errors
 from swarmpy.adapters.volumes.process import run
-from swarmpy.features.checkpoints.port import CopyRecord
 from swarmpy.model import decoding
 from swarmpy.model.labels import NAMESPACE_LABEL, snapshots
+from swarmpy.model.streams.snapshots import CopyRecord
 from swarmpy.model.streams.volumes import LocalVolume, Pass
 from swarmpy.ports import VolumeError
 

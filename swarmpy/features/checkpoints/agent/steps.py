@@ -13,10 +13,11 @@ from msgspec.structs import replace
 
 from swarmpy.agent.local_state import LocalState
 from swarmpy.features.checkpoints.agent.trial import UNWATCHED, Trial
-from swarmpy.features.checkpoints.port import CheckpointPorts, CopyRecord
+from swarmpy.features.checkpoints.port import CheckpointPorts
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.streams.checkpoints import Step
+from swarmpy.model.streams.snapshots import CopyRecord
 from swarmpy.model.streams.volumes import LocalVolume, Pass, check_access
 from swarmpy.ports import EngineError, VolumeError, Volumes
 from swarmpy.streams.volume_copy import copy_ahead

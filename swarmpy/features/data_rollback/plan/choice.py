@@ -12,7 +12,7 @@ from swarmpy.features.stacks.plan.deploy import Step
 from swarmpy.features.stacks.plan.releases import rollback
 from swarmpy.model.commands import RemoveService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.objects import Release, VolumeRestore
+from swarmpy.model.objects import Release, Snapshot, VolumeRestore
 from swarmpy.model.snapshots import Manifest, ResticSnapshot, SavedVolume, is_path
 from swarmpy.model.specs import service_view
 from swarmpy.plan.admission.release_data import MAX_LEAD, writers
@@ -121,6 +121,16 @@ def preceding(manifests: Sequence[ResticSnapshot], release: Release) -> list[Res
     return sorted(found, key=lambda one: one.time)
 
 
+def preceding_runs(state: ClusterState, release: Release) -> list[Snapshot]:
+    """Return the snapshots before the release that the cluster state still has, oldest copy first."""
+    runs = (run for run in state.snapshots if run.precedes_release and not release.data)
+    wanted = release.stack, release.number
+    found = [run for run in runs if run.scope and (run.scope.stack, run.scope.release) == wanted]
+    return sorted(
+        (run for run in found if run.copy >= release.created_at - MAX_LEAD), key=lambda run: run.copy
+    )
+
+
 def choose_volumes(
     state: ClusterState, following: Release, manifests: Sequence[Manifest], named: Collection[str]
 ) -> Choice:
@@ -142,6 +152,11 @@ def choose_volumes(
             choice.left[entry.name] = f"{reason}, so it goes back only if it is named"
         else:
             _check_node(state, *key)
+            if entry.copy and key[1] != entry.node_id:
+                raise FailedPrecondition(
+                    f"volume {entry.name} has moved, and its snapshot is only on node {entry.node_name}: "
+                    "see 'swarmpy status' for why it is not stored"
+                )
             choice.restores.append(replace(sources.restore_from(entry, ""), name=key[0], target=key[1]))
     for name, node_id in (key for key in data_of(state, members) if key not in entries):
         if not named and not following.data and _is_lacking(state, following, name, node_id):

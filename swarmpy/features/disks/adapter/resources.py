@@ -10,6 +10,7 @@ from typing import Any
 
 from swarmpy.adapters.linux.meminfo import read_memory
 from swarmpy.adapters.volumes import copies
+from swarmpy.features.disks.plan.pressure import FULL_FROM
 from swarmpy.model.streams.disks import CONTAINERD, ENGINE, STATE, DiskUsage, NodeUsage
 
 CONTAINERD_ROOT = "/var/lib/containerd"
@@ -66,13 +67,14 @@ class ProcResources:
         return self._cpu_percent
 
     async def free_copies(self, percent: int) -> None:
-        """Remove local copies, one at a time."""
+        """Remove local copies, one at a time. One that is a way back goes only once the disk is full."""
         root = Path(self._engine_dirs[ENGINE], "volumes")
 
-        def has_room() -> bool:
-            return all(disk.percent < percent for disk in _read_disks({ENGINE: str(root)}))
+        def is_below(limit: int) -> bool:
+            return all(disk.percent < limit for disk in _read_disks({ENGINE: str(root)}))
 
-        await asyncio.to_thread(copies.give_way, root, has_room)
+        await asyncio.to_thread(copies.give_way, root, lambda: is_below(percent))
+        await asyncio.to_thread(copies.give_way, root, lambda: is_below(FULL_FROM), held=True)
 
     async def log_bytes(self, container_ids: list[str]) -> int:
         """Return the size of the files of the drivers json-file and local."""

@@ -23,6 +23,7 @@ class SnapshotHost:
         self._disk = disk
         self._client = client
         self._socket = socket
+        self._live: EngineLiveVolumes | None = None
 
     def restic(self) -> Restic:
         """Return the restic program, with its cache in the state directory."""
@@ -34,7 +35,9 @@ class SnapshotHost:
 
     def live_volumes(self) -> EngineLiveVolumes:
         """Return the adapter that copies and freezes volumes in use."""
-        return EngineLiveVolumes(self._client, self._socket, self._state_dir)
+        if self._live is None:
+            self._live = EngineLiveVolumes(self._client, self._socket, self._state_dir)
+        return self._live
 
     def files(self) -> StoredFiles:
         """Return this node's part of the built-in repository."""

@@ -11,7 +11,7 @@ from swarmpy.model.streams.snapshot_store import STORE
 from swarmpy.ports import Channel
 from swarmpy.streams.calls import Handler, handle
 lazy from swarmpy.features.snapshots.agent.holder import Holder
-lazy from swarmpy.features.snapshots.agent.restore import restore_volume
+lazy from swarmpy.features.snapshots.agent.restore import restore_volume, write_back
 lazy from swarmpy.features.snapshots.agent.streams import SnapshotStreams
 lazy from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
 lazy from swarmpy.features.snapshots.port.restic import Restic
@@ -45,8 +45,10 @@ class SnapshotHandlers(AgentPart):
             handle(ss.SAVE, lambda channel, params: self._streams().save(channel, params)),
             handle(ss.BINDS, lambda channel, params: self._streams().binds(channel, params)),
             handle(ss.CLEAN, lambda channel, params: self._streams().clean(channel, params)),
+            handle(ss.RELEASE, lambda channel, params: self._streams().release(channel, params)),
             handle(ss.LOCKS, lambda channel, params: self._streams().locks(channel, params)),
             with_cluster_errors(handle(vs.RESTORE, self._restore_volume)),
+            with_cluster_errors(handle(vs.WRITE_BACK, self._write_back)),
         ]
 
     def _streams(self) -> SnapshotStreams:
@@ -61,3 +63,6 @@ class SnapshotHandlers(AgentPart):
 
     async def _restore_volume(self, channel: Channel, params: vs.RestoreParams) -> None:
         await restore_volume(self._volumes, self._live_volumes(), self._restic(), channel, params)
+
+    async def _write_back(self, channel: Channel, params: vs.WriteBackParams) -> None:
+        await write_back(self._volumes, self._live_volumes(), channel, params)

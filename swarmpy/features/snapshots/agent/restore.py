@@ -1,15 +1,17 @@
-"""Fills one of this node's volumes from a snapshot (`RESTORE` in model/streams/volumes.py)."""
+"""Fills one of this node's volumes from a snapshot or from its local copy; see model/streams/volumes.py."""
 
 import asyncio
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 from swarmpy.agent.volumes import check_target, commit
+from swarmpy.features.snapshots.agent import holds
 from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.model.calls import DONE
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.snapshots import DATA_DIRECTORY, is_path
-from swarmpy.model.streams.volumes import RESTORE, ImportParams, RestoreParams
+from swarmpy.model.streams.volumes import RESTORE, ImportParams, LocalVolume, RestoreParams, WriteBackParams
 from swarmpy.ports import Channel, StagedVolume, VolumeError, Volumes
 
 SIZE_INTERVAL = 2.0
@@ -53,12 +55,47 @@ async def restore_volume(
 async def _commit_bind(live: LiveVolumes, channel: Channel, staged: str, target: ImportParams) -> None:
     await channel.send({"staged": True})
     if (await channel.recv()).get("commit"):
-        if names := [writer.name for writer in await live.writers([target.name])]:
-            raise FailedPrecondition(
-                f"{target.name} is in use by container {', '.join(names)}: stop that first"
-            )
+        await _require_no_writer(live, target.name)
         await live.binds.replace(target, staged)
         await channel.send(RESTORE.encode_reply(DONE))
+
+
+async def _require_no_writer(live: LiveVolumes, name: str) -> None:
+    if names := [writer.name for writer in await live.writers([name])]:
+        raise FailedPrecondition(f"{name} is in use by container {', '.join(names)}: stop that first")
+
+
+async def write_back(volumes: Volumes, live: LiveVolumes, channel: Channel, params: WriteBackParams) -> None:
+    """Give a volume the files of its held copy if the manager says so. The copy stays as it is."""
+    target = params.target
+    async with _held_copy(volumes, live, params):
+        await channel.send({"ready": True})
+    await channel.send({"staged": True})
+    if (await channel.recv()).get("commit"):
+        async with live.locks.held([target.name]), _held_copy(volumes, live, params) as volume:
+            if is_path(target.name):
+                await _require_no_writer(live, target.name)
+            else:
+                await check_target(volumes, target, idle=True)
+            await live.write_back(volume)
+        await channel.send(RESTORE.encode_reply(DONE))
+
+
+@asynccontextmanager
+async def _held_copy(
+    volumes: Volumes, live: LiveVolumes, params: WriteBackParams
+) -> AsyncIterator[LocalVolume]:
+    """Yield the volume, and keep its copy during the block. Raises FailedPrecondition if that is gone."""
+    name = params.target.name
+    async with AsyncExitStack() as stack:
+        if is_path(name):
+            found = [await stack.enter_async_context(live.binds.attached(name))]
+        else:
+            found = await volumes.find(name)
+        await stack.enter_async_context(live.reserving(found))
+        if not found or not await holds.is_intact(live, found[0], params.copy):
+            raise FailedPrecondition(f"volume {name} cannot go back: {holds.GONE}")
+        yield found[0]
 
 
 async def _report_size(channel: Channel, staged: StagedVolume, until: asyncio.Task[None]) -> None:

@@ -8,9 +8,8 @@ waits for the repository.
 import asyncio
 import dataclasses
 import logging
-from collections import defaultdict
-from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterator
-from contextlib import AsyncExitStack, contextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Hashable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from itertools import count
 from pathlib import PurePath
@@ -19,6 +18,7 @@ from typing import Any, NoReturn
 import msgspec
 from msgspec.structs import replace
 
+from swarmpy.features.snapshots.agent import holds
 from swarmpy.features.snapshots.port.live_volumes import (
     DisturbedError,
     FreezeTimeoutError,
@@ -74,8 +74,6 @@ class SnapshotStreams:
         self._volumes = volumes
         self._live = live
         self._restic = restic
-        self._copies = defaultdict[str, asyncio.Lock](asyncio.Lock)
-        """By volume, held while its copy is in use. A former leader's request may still be ending."""
         self._timeouts: dict[Hashable, _Timeout] = {}
         """By the volumes and the settings that their freeze depends on, until a snapshot of them succeeds."""
         self._last_fingerprints: dict[str, str] = {}
@@ -86,7 +84,12 @@ class SnapshotStreams:
 
     async def save(self, channel: Channel, params: ss.SaveParams) -> None:
         """Serve `SAVE`."""
-        await _serve(ss.SAVE, channel, lambda receive: self._save(channel, receive, params))
+        run = self._store_copies if params.from_copy else self._save
+        await _serve(ss.SAVE, channel, lambda receive: run(channel, receive, params))
+
+    async def release(self, channel: Channel, params: ss.ReleaseParams) -> None:
+        """Serve `RELEASE`."""
+        await _serve(ss.RELEASE, channel, lambda _: self._release(params))
 
     async def binds(self, channel: Channel, params: ss.BindsParams) -> None:
         """Serve `BINDS`."""
@@ -121,24 +124,45 @@ class SnapshotStreams:
         return ss.BindsReply(list(filter(None, found)))
 
     async def _clean(self, params: ss.CleanParams) -> Done:
+        keep = {*params.keep, *(name for name, _ in params.holds.copies)}
         for volume in await self._volumes.find():
-            if volume.on_disk and volume.name not in params.keep:
-                async with self._copies[volume.name]:
-                    await self._live.remove_copy(volume)
-        await self._live.binds.remove_copies(params.keep)
+            if volume.on_disk and (volume.name not in keep or await self._live.read_record(volume)):
+                async with self._live.locks.held([volume.name]):
+                    if await holds.claim(self._live, volume, params.holds) and volume.name not in keep:
+                        await self._live.remove_copy(volume)
+        await self._live.binds.remove_copies(keep)
         return DONE
 
-    async def _save(self, channel: Channel, receive: Receive, params: ss.SaveParams) -> ss.SaveReply:
-        async with AsyncExitStack() as locks:
-            for name in sorted(set(params.volumes)):
-                await locks.enter_async_context(self._copies[name])
-            volumes = [volume for volume in await self._volumes.find() if volume.name in params.volumes]
-            if odd := [one.name for one in volumes if PurePath(one.mountpoint).name != DATA_DIRECTORY]:
-                raise Unavailable(f"volume {odd[0]} is not in a directory named {DATA_DIRECTORY}")
-            failed: dict[str, str] = {}
-            for path in filter(is_path, params.volumes):
+    async def _release(self, params: ss.ReleaseParams) -> Done:
+        async with self._live.locks.held(params.volumes), self._found(params.volumes, {}) as volumes:
+            for volume in volumes:
+                await holds.claim(self._live, volume, params.holds)
+        return DONE
+
+    @asynccontextmanager
+    async def _found(
+        self, names: tuple[str, ...], failed: dict[str, str]
+    ) -> AsyncIterator[list[LocalVolume]]:
+        """Yield the volumes and the bind sources that can be read during the block."""
+        volumes = [volume for volume in await self._volumes.find() if volume.name in names]
+        if odd := [one.name for one in volumes if PurePath(one.mountpoint).name != DATA_DIRECTORY]:
+            raise Unavailable(f"volume {odd[0]} is not in a directory named {DATA_DIRECTORY}")
+        async with AsyncExitStack() as views:
+            for path in filter(is_path, names):
                 with _noting(failed, path):
-                    volumes.append(await locks.enter_async_context(self._live.binds.attached(path)))
+                    volumes.append(await views.enter_async_context(self._live.binds.attached(path)))
+            yield volumes
+
+    async def _store_copies(self, channel: Channel, receive: Receive, params: ss.SaveParams) -> ss.SaveReply:
+        """Store held copies. This takes no lock, so that nothing waits for a slow repository."""
+        failed: dict[str, str] = {}
+        async with self._found(params.volumes, failed) as volumes:
+            outcomes = await _Save(self._live, self._restic, params, channel, receive, {}).store(volumes)
+        return _reply(outcomes, failed)
+
+    async def _save(self, channel: Channel, receive: Receive, params: ss.SaveParams) -> ss.SaveReply:
+        failed: dict[str, str] = {}
+        async with self._live.locks.held(params.volumes), self._found(params.volumes, failed) as volumes:
             while len(volumes) > 1 and (timeout := self._recent_timeout(params, volumes)):
                 sizes = [await self._volumes.size(volume) for volume in volumes]
                 failed[volumes.pop(sizes.index(max(sizes))).name] = timeout.error  # the others may be in time
@@ -152,9 +176,7 @@ class SnapshotStreams:
                 outcomes = [ss.Outcome(name=one.name, error=str(error), disturbed=True) for one in volumes]
             cost = round((self._live.cpu_time() - began) * SECOND)
             outcomes = [replace(one, cost=cost // len(outcomes)) for one in outcomes]
-            return ss.SaveReply(
-                [*outcomes, *(ss.Outcome(name=key, error=text) for key, text in failed.items())]
-            )
+            return _reply(outcomes, failed)
 
     def _recent_timeout(self, params: ss.SaveParams, volumes: list[LocalVolume]) -> _Timeout | None:
         last = self._timeouts.get(_freeze_key(params, volumes))
@@ -176,6 +198,11 @@ class SnapshotStreams:
             self._timeouts[key] = _Timeout(str(error), now, backoff)
             raise
         self._timeouts.pop(key, None)
+
+
+def _reply(outcomes: list[ss.Outcome], failed: dict[str, str]) -> ss.SaveReply:
+    errors = (ss.Outcome(name=name, error=text, held=text is holds.HELD) for name, text in failed.items())
+    return ss.SaveReply([*outcomes, *errors])
 
 
 def _freeze_key(params: ss.SaveParams, volumes: list[LocalVolume]) -> Hashable:
@@ -256,26 +283,52 @@ class _Save:
         if any(name not in self._methods for name in self._params.needs_command):
             raise DisturbedError("the snapshot command cannot run, because its task is not running")
         for volume in volumes:
-            if volume.name not in self._methods:
-                with _noting(failed, volume.name):
-                    await self._choose_method(
-                        volume, in_use=any(volume.name in one.volumes for one in writers)
-                    )
-        await self._precopy([one for one in volumes if self._methods[one.name] == ss.FREEZE], failed)
+            in_use = any(volume.name in one.volumes for one in writers)
+            with _noting(failed, volume.name):
+                if await holds.claim(self._live, volume, self._params.holds, self._params.copy):
+                    await self._choose_method(volume, in_use=in_use)
+                elif self._params.is_stopped and not in_use:
+                    self._methods[volume.name] = ss.UNCHANGED
+                    self._unmounted.add(volume.name)
+                    self._fingerprints[volume.name] = await self._live.fingerprint(volume, 0)
+                else:
+                    failed[volume.name] = holds.HELD
+        await self._precopy([one for one in volumes if self._methods.get(one.name) == ss.FREEZE], failed)
         volumes = [volume for volume in volumes if volume.name not in failed]
         if copied := [volume for volume in volumes if self._methods[volume.name] == ss.FREEZE]:
             await self._freeze(copied)
         else:
-            await self._await_turn()
-            await self._channel.send({"frozen": True})
-            await self._receive()
+            await self._skip_freeze()
         if self._params.deferred and volumes:
-            await self._channel.send({"copied": len(copied) == len(volumes), "failed": failed})
+            is_copied = len(copied) == len(volumes)
+            if is_copied and self._params.copy:
+                record = ss.CopyRecord(number=self._params.copy, state="complete")
+                for volume in volumes:
+                    await self._live.write_record(volume, record)
+            await self._channel.send({"copied": is_copied, "failed": failed, "frozen_for": self._frozen_for})
             store = decoding.convert((await self._receive()).get("store"), ss.StoreParams)
             self._params = replace(self._params, repositories=store.repositories)
             self._parents = store.parents
         outcomes = [await self._upload(volume) for volume in volumes]
         return [await self._checked(*pair) for pair in zip(volumes, outcomes, strict=True)]
+
+    async def store(self, volumes: list[LocalVolume]) -> list[ss.Outcome]:
+        """Store the volumes' held copies. One counts only if it was held before and after it was read."""
+        await self._skip_freeze()
+        outcomes = []
+        for volume in volumes:
+            self._methods[volume.name] = ss.FREEZE
+            is_intact = partial(holds.is_intact, self._live, volume, self._params.from_copy)
+            outcome = await self._upload(volume) if await is_intact() else None
+            if outcome is None or not await is_intact():
+                outcome = ss.Outcome(name=volume.name, error=holds.GONE, gone=True)
+            outcomes.append(outcome)
+        return outcomes
+
+    async def _skip_freeze(self) -> None:
+        await self._await_turn()
+        await self._channel.send({"frozen": True})
+        await self._receive()
 
     async def _run_command(self, writer: Writer, command: str, deadline: float) -> None:
         running = asyncio.create_task(self._live.run_command(writer, command))
@@ -301,6 +354,8 @@ class _Save:
         not read directly, unless it is as at its last snapshot, which then serves again.
         """
         name = volume.name
+        if name in self._methods:  # its snapshot command has run
+            return
         self._methods[name] = ss.FREEZE
         if name in self._params.changing:
             return

@@ -238,7 +238,7 @@ async def disable(context: ApiContext, request_id: str) -> dict[str, Any]:
     state = await control.read_state()
     if settings_of(state) is not None:
         await context.submit(ConfigureSnapshots(request_id=request_id, settings=None))
-    problems = await ask_each(state.nodes, lambda node: remove_copies(control.open_stream, node))
+    problems = await ask_each(state.nodes, lambda node: remove_copies(control.open_stream, state, node))
     return {
         "failed": [{"node": state.nodes[key].hostname, "error": error} for key, error in problems.items()]
     }

@@ -48,6 +48,7 @@ from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.pki.backup import SALT_BYTES
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import DAY
+from swarmpy.plan.releases import local_copies
 from swarmpy.plan.volumes.mounts import record_of
 from swarmpy.ports import Body, Clock, Entropy, Stream
 from swarmpy.state.cluster_state import ClusterState
@@ -133,6 +134,10 @@ class Capture:
                     tasks.create_task(self._resources.turns.with_volumes(selection.keys_of(group), save))
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
+        if self._run.scheduled:  # a held copy is stored by its own snapshot
+            for key in [key for key, outcome in results.outcomes.items() if outcome.held]:
+                del results.outcomes[key], results.selection.volumes[key]
+                results.selection.postponed.add(key)
         await self._measure_failed(results)
         run = await self._write_manifest(results)
         answered = [self._state.nodes[key] for key, listing in listings.items() if isinstance(listing, list)]
@@ -310,6 +315,7 @@ class Capture:
             commands={key: text for key, text in selection.commands(self._state).items() if key in services},
             needs_command=tuple(sorted(selection.needing_command(self._state, node_id).intersection(names))),
             changing=tuple(sorted(changing)),
+            holds=local_copies.on_node(self._resources.state(), node_id, self._run),
         )
         if not self._settings.uses_gateway:
             return Part(node, replace(params, repository=self._repository), (), self._activities)
@@ -361,9 +367,8 @@ class Capture:
             keep[node_id].append(name)
         with suppress(TimeoutError):
             async with asyncio.timeout(MAX_CLEANUP_WAIT):
-                await ask_each(
-                    nodes, lambda node: remove_copies(self._resources.open_stream, node, keep[node.id])
-                )
+                remove = partial(remove_copies, self._resources.open_stream, self._resources.state())
+                await ask_each(nodes, lambda node: remove(node, keep[node.id]))
 
 
 async def take_step(parts: list[Part], step: Callable[[Part], Awaitable[None]]) -> None:
@@ -394,6 +399,8 @@ class Part:
         """In a deferred save, whether the node reads only its local copies from now on."""
         self.failed: dict[str, str] = {}
         """The errors of the volumes that it has given up by then, by name."""
+        self.frozen_for = 0
+        """How long its writers were frozen for those copies, in ns."""
         self._exit = AsyncExitStack()
         self._stream: Stream
 
@@ -440,6 +447,8 @@ class Part:
         if self.params.deferred:
             message = await self._expect("copied")
             self.failed = decoding.convert(message.get("failed", {}), dict[str, str])
+            seconds = decoding.convert(message.get("frozen_for", 0.0), float)
+            self.frozen_for = round(seconds * SECOND) if 0 <= seconds < MAX_SILENCE else 0
             self.copied = message.get("copied") is True
         else:
             await self._expect("progress")

@@ -14,10 +14,11 @@ from msgspec.structs import replace
 from swarmpy.features.snapshots.leader.capture import Capture, Resources
 from swarmpy.features.snapshots.leader.retention import Retention
 from swarmpy.features.snapshots.leader.scoped_capture import ScopedCapture
-from swarmpy.features.snapshots.plan import retention, schedule, scopes, verification
+from swarmpy.features.snapshots.plan import retention, schedule, scopes, uploads, verification
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.snapshots.streams.gateway import isolate
 from swarmpy.features.snapshots.streams.locks import clear_locks
+from swarmpy.features.snapshots.streams.nodes import release_copies
 from swarmpy.features.snapshots.streams.repository import manifests, read_manifest
 from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
 from swarmpy.manager.leader_loop import LeaderContext
@@ -86,7 +87,18 @@ class SnapshotDriver:
                     if run.id not in begun and (settings := schedule.settings_of(state)):
                         begun.add(run.id)
                         group.create_task(carry_out(run, settings))
-                await watch.wait()
+                await watch.wait(await self._retry_uploads(state))
+
+    async def _retry_uploads(self, state: ClusterState) -> float | None:
+        """Queue the uploads that are due, and return the seconds until the next check, if one is needed."""
+        now = self._clock.now()
+        waits = []
+        for run in uploads.waiting(state):
+            wait = (uploads.due_at(run) - now) / SECOND
+            if wait <= 0 or run.ended_at > now:
+                await _outlasting_errors(self._record(uploads.retried(now, run)))
+            waits.append(min(max(wait, RETRY_INTERVAL), CLOCK_INTERVAL))
+        return min(waits, default=None)
 
     async def _step(self, state: ClusterState) -> None:
         settings = schedule.settings_of(state)
@@ -119,12 +131,13 @@ class SnapshotDriver:
         activities: dict[str, str] = {}
         if run.attempts >= MAX_ATTEMPTS:
             run = replace(run, state="failed", errors=(f"the leader changed during {run.attempts} attempts",))
-        elif run.copied_at:  # the release has begun, so the volumes no longer have that data
+        elif run.copied_at and not run.copy:  # no node holds the data from before the release
             run = replace(
                 run, state="failed", errors=("the leader changed before its local copies were stored",)
             )
         else:
-            run = replace(run, state="running", started_at=self._clock.now(), attempts=run.attempts + 1)
+            started_at = run.started_at if run.copied_at else self._clock.now()
+            run = replace(run, state="running", started_at=started_at, attempts=run.attempts + 1)
             await self._record(run)
             work = asyncio.create_task(self._work(run, settings, activities))
             run = await self._follow(run, work, activities)
@@ -134,6 +147,8 @@ class SnapshotDriver:
         log = logger.info if run.state == "complete" else logger.warning
         phrase = "snapshot verification" if run.verify else "snapshot"
         log("%s ended: id=%s state=%s errors=%r", phrase, run.id, run.state, "; ".join(run.errors))
+        if run.copy:
+            await release_copies(self._leader.open_stream, self._leader.state, run)
 
     async def _work(self, run: Snapshot, settings: SnapshotSettings, activities: dict[str, str]) -> Snapshot:
         if run.scope is not None:

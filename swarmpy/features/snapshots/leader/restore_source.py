@@ -14,7 +14,7 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, Repository, VolumeRestore
 from swarmpy.model.snapshots import within
-from swarmpy.model.streams.volumes import RESTORE, ImportParams, RestoreParams
+from swarmpy.model.streams.volumes import RESTORE, WRITE_BACK, ImportParams, RestoreParams, WriteBackParams
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.volumes.saved import repositories
 from swarmpy.ports import Body, Stream
@@ -84,6 +84,13 @@ async def staged(
 
     `report` gets the bytes that were read. Raises ClusterError.
     """
+    if restore.copy:
+        request = WriteBackParams(copy=restore.copy, target=target)
+        async with open_call(leader.open_stream, node, WRITE_BACK, request) as stream:
+            await expect(stream, "ready")
+            await expect(stream, "staged")
+            yield stream
+        return
     await isolate(leader.state, restic.gateway, leader.submit)
     async with AsyncExitStack() as streams:
         async with readable(leader.open_stream, restic.gateway, leader.state, node, restore) as source:

@@ -1,15 +1,21 @@
-"""Takes a snapshot of some volumes. Before a release, it reports the local copies and then stores them."""
+"""Takes a snapshot of some volumes.
+
+Before a release, the nodes first make local copies, and hold them. The release then begins, and this or any
+later leader stores the copies.
+"""
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable
 from contextlib import AsyncExitStack, suppress
-from itertools import count
+from itertools import groupby
+from operator import itemgetter
 
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.leader.capture import Capture, Part, Resources, take_step
-from swarmpy.features.snapshots.plan import scopes, selection
+from swarmpy.features.snapshots.plan import scopes, selection, uploads
+from swarmpy.features.snapshots.plan.admission import SUSPENDED
 from swarmpy.features.snapshots.plan.manifest import Results
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.snapshots.streams.locks import clear_locks
@@ -19,6 +25,7 @@ from swarmpy.model.objects import Node, Snapshot, SnapshotSettings, VolumeSnapsh
 from swarmpy.model.snapshots import is_path
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import snapshots as ss
+from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.volumes.saved import Key, is_copied, volume_entries
 from swarmpy.streams.fan_out import MAX_ERROR_LENGTH
 from swarmpy.streams.kept_data import RELEASE_WAIT
@@ -26,10 +33,10 @@ from swarmpy.streams.task_group import TaskGroup
 
 COPY_TIME = RELEASE_WAIT - 5
 """Seconds for the local copies. A later one could have data of a release that has stopped waiting."""
+UPLOAD_WAIT = 10.0
+"""Seconds that a release which can do without a snapshot waits for the upload of an earlier one."""
 OPEN_TIMEOUT = 30.0
 """Seconds for the repository to answer. restic itself would retry for many minutes."""
-OPEN_INTERVAL, MAX_OPENINGS = 10.0, 120
-"""While nobody waits, local copies are kept until the repository answers one of these attempts."""
 
 
 class ScopedCapture(Capture):
@@ -49,38 +56,70 @@ class ScopedCapture(Capture):
         self._deadline = asyncio.get_running_loop().time() + remaining if run.precedes_release else None
         self._uncopied: dict[Key, asyncio.Timeout] = {}
         """The volumes that a release still waits for, each with the time limit of its group."""
-        self._statuses: dict[Key, VolumeSnapshot] = {}
+        self._statuses = {(one.name, one.node_id): one for one in run.volumes}
         """The other volumes. A local copy counts as taken."""
+        self._empty: set[Key] = set()
+        self._unstorable: set[Key] = set()
+        """The volumes that are copied because reading them directly has failed."""
         self._opening = asyncio.Lock()
 
     async def run(self) -> Snapshot:
-        """Return the finished snapshot, which has a manifest if it has a volume. Raises ResticError."""
-        with suppress(TimeoutError):  # each group then fails
-            async with asyncio.timeout_at(self._deadline):
+        """Return the ended snapshot, which has a manifest if it has stored a volume. Raises ResticError."""
+        if self._run.copied_at:
+            await self._open()
+            results = uploads.resumed(self._run, await self._list_own())
+        else:
+            results = await self._read_volumes()
+        await self._store_copies(results)
+        run = replace(self._run, volumes=tuple(self._statuses.values()))
+        written = None
+        if any(not outcome.error for outcome in results.outcomes.values()):
+            written = await self._write_manifest(results)
+        return uploads.concluded(self._leader.state, run, results, written)
+
+    async def _list_own(self) -> dict[str, list[LocalVolume] | str]:
+        nodes = {node_id for _, node_id in self._run.keys}
+        return await self._list_volumes(node for node in self._state.nodes if node.id in nodes)
+
+    async def _read_volumes(self) -> Results:
+        """Store the volumes, or have their nodes hold copies."""
+        is_optional = self._run.copy and not self._run.required
+        with suppress(TimeoutError):  # the groups then fail
+            async with (
+                asyncio.timeout_at(self._deadline),
+                asyncio.timeout(UPLOAD_WAIT if is_optional else None),
+            ):
                 await self._leader.wait_until(
                     lambda state: not any(scopes.precedes(one, self._run) for one in scopes.running(state))
                 )
-        nodes = {node_id for _, node_id in self._run.keys}
-        listings = await self._list_volumes(node for node in self._state.nodes if node.id in nodes)
-        results = Results(scopes.select_within(self._state, self._settings, self._run, listings))
-        await self._settle(results.selection.errors)
-        try:
-            async with TaskGroup() as tasks:
-                for group in results.selection.groups:
-                    limit = asyncio.timeout_at(self._deadline)
-                    self._uncopied |= dict.fromkeys(selection.keys_of(group), limit)
-                    tasks.create_task(self._save_in_time(group, results, limit))
-        except ExceptionGroup as errors:
-            raise errors.exceptions[0] from None
-        if all(outcome.error for outcome in results.outcomes.values()):
-            volumes = tuple(self._statuses.values())
-            messages = tuple(f"volume {one.name}: {one.error}" for one in volumes)
-            return replace(
-                self._run, state="failed" if volumes else "complete", errors=messages, volumes=volumes
-            )
-        run = await self._write_manifest(results)
-        own = (one for one in run.volumes if (one.name, one.node_id) in self._statuses)
-        return replace(run, volumes=tuple(own))
+        results = Results(
+            scopes.select_within(self._state, self._settings, self._run, await self._list_own())
+        )
+        if self._run.precedes_release:
+            self._empty = {key for key, volume in results.selection.volumes.items() if volume.empty}
+        errors = results.selection.errors.items()
+        await self._settle(VolumeSnapshot(name=key[0], node_id=key[1], error=error) for key, error in errors)
+        async with TaskGroup() as tasks:
+            for group in results.selection.groups:
+                limit = asyncio.timeout_at(self._deadline)
+                self._uncopied |= dict.fromkeys(selection.keys_of(group), limit)
+                tasks.create_task(self._save_in_time(group, results, limit))
+        return results
+
+    async def _store_copies(self, results: Results) -> None:
+        keys = sorted((key for key in self._run.local_keys if key not in results.outcomes), key=itemgetter(1))
+        for key, status in self._statuses.items():
+            if status.error:
+                results.outcomes.setdefault(key, ss.Outcome(name=key[0], error=status.error))
+        if not keys:
+            return
+        await self._open()
+        async with TaskGroup() as tasks:
+            for node_id, own in groupby(keys, key=itemgetter(1)):
+                tasks.create_task(self._save_group({node_id: tuple(name for name, _ in own)}, results))
+        for key in results.outcomes.keys() & keys:
+            results.instants[key] = self._statuses[key].taken_at
+            results.outcomes[key] = replace(results.outcomes[key], frozen_for=self._statuses[key].frozen_for)
 
     async def _sources_on(self, node: Node) -> tuple[tuple[str, ...], dict[str, bool]]:
         own = [name for name, node_id in self._run.keys if node_id == node.id]
@@ -96,71 +135,110 @@ class ScopedCapture(Capture):
         keys = selection.keys_of(group)
         try:
             async with limit:
-                if not self._run.precedes_release:
-                    await self._open()
-                await self._save_group(group, results)
+                await self._save_or_fail(group, results)
+                if self._unstorable.intersection(keys):
+                    for key in keys:
+                        results.outcomes.pop(key, None)
+                    await self._save_or_fail(group, results)
         except TimeoutError:
             error = f"it was not copied within {COPY_TIME:g}s"
+            if any(scopes.precedes(one, self._run) for one in scopes.running(self._leader.state)):
+                error = "an earlier snapshot of it is still being stored, so try again later"
             results.outcomes |= {key: ss.Outcome(name=key[0], error=error) for key in keys}
-        await self._settle({key: one.error for key, one in results.outcomes.items() if key in keys}, keys)
-
-    async def _settle(self, errors: dict[Key, str], group: Sequence[Key] = ()) -> None:
-        """Note each volume's error, or "" if it is copied. After the last group, let the release begin."""
         now = self._leader.clock.now()
-        for (name, node_id), error in errors.items():
-            status = VolumeSnapshot(name=name, node_id=node_id, error=error, taken_at=0 if error else now)
-            self._statuses[name, node_id] = status
+        ended = [(key, results.outcomes[key]) for key in keys if key in results.outcomes]
+        statuses = (uploads.status_of(key, one, results.instants.get(key, now)) for key, one in ended)
+        await self._settle(statuses, keys)
+
+    async def _save_or_fail(self, group: selection.Group, results: Results) -> None:
+        """Give each volume an outcome, unless its copy is held. Note those for which a copy would help."""
+        keys = selection.keys_of(group)
+        try:
+            if not self._run.precedes_release:
+                await self._open()
+            await self._save_group(group, results)
+        except ResticError as error:
+            results.outcomes |= {key: ss.Outcome(name=key[0], error=str(error)) for key in keys}
+            is_unstored = True
+        else:
+            outcomes = (results.outcomes[key] for key in keys if key in results.outcomes)
+            is_unstored = any(one.error and one.method for one in outcomes)
+        if is_unstored and self._run.copy:
+            self._unstorable.update(keys)
+
+    async def _settle(self, statuses: Iterable[VolumeSnapshot], group: Iterable[Key] = ()) -> None:
+        """Note what became of some volumes. After the last group, let the release begin."""
+        for status in statuses:
+            key = status.name, status.node_id
+            if not (status.error and key in self._empty):
+                self._statuses[key] = status
+        was_awaited = bool(self._uncopied)
         for key in group:
             self._uncopied.pop(key, None)
-        if group and not self._uncopied and self._run.precedes_release and not self._run.copied_at:
+        has_any = any(status.taken_at for status in self._statuses.values())
+        if was_awaited and not self._uncopied and has_any and self._run.precedes_release:
+            now = self._leader.clock.now()
             self._run = replace(self._run, copied_at=now, volumes=tuple(self._statuses.values()))
             await self._leader.submit(RecordSnapshot(snapshot=self._run))
 
     async def _open(self) -> None:
+        if self._settings.suspended:
+            raise ResticError(SUSPENDED)
         async with self._opening:
-            attempts = count(1)
-            while not self._opened.is_set():
-                await self._resources.turns.writable.wait()
-                try:
-                    async with asyncio.timeout(OPEN_TIMEOUT):
-                        await self._resources.turns.create(self._restic, self._repository)
-                        await clear_locks(
-                            self._leader.open_stream, self._restic, self._repository, self._state.nodes
-                        )
-                        await super()._open()
-                except (ResticError, TimeoutError) as error:
-                    if next(attempts) == MAX_OPENINGS or scopes.is_awaited(self._leader.state, self._run):
-                        raise ResticError(str(error) or "the repository does not answer") from None
-                    self._activities[""] = f"waiting for the repository: {error}"
-                    await asyncio.sleep(OPEN_INTERVAL)
+            if self._opened.is_set():
+                return
+            await self._resources.turns.writable.wait()
+            try:
+                async with asyncio.timeout(OPEN_TIMEOUT):
+                    await self._resources.turns.create(self._restic, self._repository)
+                    await clear_locks(
+                        self._leader.open_stream, self._restic, self._repository, self._state.nodes
+                    )
+                    await super()._open()
+            except TimeoutError:
+                raise ResticError("the repository does not answer") from None
 
     def _part(self, node_id: str, names: tuple[str, ...], changing: set[str]) -> Part:
-        if self._run.precedes_release:
+        run = self._run
+        if run.precedes_release:
             entries = volume_entries(self._state)
             known = {name: entries.get((name, node_id)) for name in names}
             changing = changing | {name for name, entry in known.items() if entry is None or is_copied(entry)}
+            changing |= {name for name in names if (name, node_id) in self._unstorable}
         part = super()._part(node_id, names, changing)
-        part.params = replace(part.params, deferred=self._run.precedes_release)
-        if self._run.is_of_replaced_data:  # the tasks are stopped
-            part.params = replace(part.params, needs_command=())
+        if run.copied_at:
+            part.params = replace(part.params, from_copy=run.copy, needs_command=())
+        elif run.precedes_release:
+            part.params = replace(part.params, deferred=True, copy=run.copy)
+        elif run.is_of_replaced_data:
+            part.params = replace(part.params, is_stopped=True, needs_command=())
+        elif run.scope and run.scope.reason == "removed":
+            part.params = replace(part.params, is_stopped=True)
         return part
 
     async def _attempt(self, parts: list[Part]) -> int:
-        if not self._run.precedes_release:
+        if not parts[0].params.deferred:
             return await super()._attempt(parts)
         async with AsyncExitStack() as locks, AsyncExitStack() as streams:
             await take_step(parts, lambda part: part.prepare(streams, self._resources))
             instant = await self._copy_frozen(parts, defaultdict(dict))
             if all(part.copied for part in parts):
-                errors = {
-                    (name, part.node.id): part.failed.get(name, "")[: 2 * MAX_ERROR_LENGTH]
-                    for part in parts
-                    for name in part.params.volumes
-                }
-                self._uncopied[min(errors)].reschedule(None)
-                await self._settle(errors, list(errors))
+                statuses = [
+                    self._copied(part, name, instant) for part in parts for name in part.params.volumes
+                ]
+                keys = [(one.name, one.node_id) for one in statuses]
+                self._uncopied[keys[0]].reschedule(None)  # the group is in time
+                await self._settle(statuses, keys)
+                if self._run.copy:  # until the upgrade is complete, the nodes hold nothing and store at once
+                    return instant
             if not all(part.ended for part in parts):
                 await self._open()
                 await self._take_turn(locks, parts)
                 await take_step(parts, lambda part: part.store(self._parents[part.node.id], self._resources))
         return instant
+
+    def _copied(self, part: Part, name: str, instant: int) -> VolumeSnapshot:
+        status = VolumeSnapshot(name=name, node_id=part.node.id)
+        if error := part.failed.get(name):
+            return replace(status, error=error[: 2 * MAX_ERROR_LENGTH])
+        return replace(status, taken_at=instant, frozen_for=part.frozen_for, local=bool(self._run.copy))

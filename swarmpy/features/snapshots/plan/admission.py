@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.plan import scopes
+from swarmpy.features.snapshots.plan import scopes, uploads
 from swarmpy.features.snapshots.plan.placement import holders_of, is_busy
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model import commands as c
@@ -13,6 +13,7 @@ from swarmpy.model.objects import Snapshot, SnapshotPlacement, SnapshotSettings
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.volumes.saved import history
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -116,11 +117,12 @@ def _configure(now: int, state: ClusterState, settings: SnapshotSettings | None)
         cluster = replace(cluster, built_in=replace(built_in, retired_at=retired_at))
     changes: list[Change] = [Put(replace(cluster, snapshots=settings), "snapshot settings")]
     if settings is None or old is None or old.repository.location != settings.repository.location:
-        changes += [Delete("snapshot", item.id, "another repository") for item in state.snapshots]
+        others = (item for item in state.snapshots if settings is None or not item.local_keys)
+        changes += [Delete("snapshot", item.id, "another repository") for item in others]
     return changes
 
 
-def _admit_start(_now: int, state: ClusterState, command: c.StartSnapshot) -> Admitted:
+def _admit_start(now: int, state: ClusterState, command: c.StartSnapshot) -> Admitted:
     """Queue a snapshot or a verification, or return the ID of an equivalent one that is queued.
 
     A request never joins a running one, which has older data than the caller expects.
@@ -130,17 +132,27 @@ def _admit_start(_now: int, state: ClusterState, command: c.StartSnapshot) -> Ad
         raise FailedPrecondition(NOT_CONFIGURED)
     if settings.suspended and not snapshot.verify and not snapshot.precedes_release:
         raise FailedPrecondition(SUSPENDED)
+    changes = _uploads_before(now, state, snapshot)
     if snapshot.scope is not None:
-        scope, warnings = scopes.narrowed(state, settings, snapshot.scope)
-        is_new = bool(scope.volumes) and snapshot.id not in state.snapshots
-        changes: list[Change] = [Put(replace(snapshot, scope=scope), "requested")] if is_new else []
+        scope, warnings = scopes.narrowed(state, settings, snapshot.scope, snapshot.required)
+        if scope.volumes and snapshot.id not in state.snapshots:
+            copy = now if snapshot.precedes_release and gate_is_open(state) else 0
+            changes.append(Put(replace(snapshot, scope=scope, copy=copy), "requested"))
         return changes, c.Result(id=snapshot.id if scope.volumes else "", warnings=warnings)
     for other in history(state):
         reads_a_part = other.verify and other.scheduled
         is_alike = other.verify == snapshot.verify and not reads_a_part
         if other.state == "queued" and is_alike and not snapshot.scheduled:
             return [], c.Result(id=other.id)
-    return [Put(snapshot, "requested")], c.Result(id=snapshot.id)
+    return [*changes, Put(snapshot, "requested")], c.Result(id=snapshot.id)
+
+
+def _uploads_before(now: int, state: ClusterState, snapshot: Snapshot) -> list[Change]:
+    """Try again to store the held copies that a snapshot which a user has asked for would have to change."""
+    if snapshot.verify or snapshot.scheduled or (snapshot.scope and snapshot.scope.reason != "request"):
+        return []
+    runs = (one for one in uploads.waiting(state) if not snapshot.scope or set(one.keys) & set(snapshot.keys))
+    return [Put(uploads.retried(now, run), "requested") for run in runs]
 
 
 def _record(state: ClusterState, snapshot: Snapshot) -> list[Change]:
@@ -149,7 +161,7 @@ def _record(state: ClusterState, snapshot: Snapshot) -> list[Change]:
     snapshot = replace(snapshot, created_at=stored.created_at)
     if stored.copied_at and not snapshot.copied_at:  # the driver's reports do not know of it
         snapshot = replace(snapshot, copied_at=stored.copied_at, volumes=snapshot.volumes or stored.volumes)
-    changes: list[Change] = [Put(snapshot, snapshot.state)]
+    changes: list[Change] = [Put(one, one.state) for one in uploads.split(snapshot)]
     if not snapshot.ended:
         return changes
     runs = [snapshot if item.id == snapshot.id else item for item in history(state, scoped=True)]
@@ -159,7 +171,7 @@ def _record(state: ClusterState, snapshot: Snapshot) -> list[Change]:
     }
     kept = {*sorts.values(), *(one.id for one in runs[-HISTORY_LENGTH:])}
     for other in runs:
-        if other.id == snapshot.id or not other.ended:
+        if other.id == snapshot.id or not other.ended or other.local_keys:
             continue
         if other.id not in kept:
             changes.append(Delete("snapshot", other.id, "history"))

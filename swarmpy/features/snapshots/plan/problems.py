@@ -7,9 +7,12 @@ from functools import partial
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
+from swarmpy.plan.volumes.waits import listed
 lazy from swarmpy.features.snapshots.plan import status
 
 MAX_DETAIL_LENGTH = 500
+UPLOAD_GRACE = 300 * SECOND
+"""How long the upload of a release's local copies may keep failing before that is a problem."""
 
 
 def snapshot_problems(facts: Facts) -> Iterator[Problem]:
@@ -77,10 +80,24 @@ def _time(instant: int) -> str:
 
 
 def lost_copies(facts: Facts) -> Iterator[Problem]:
-    """Yield the snapshots that a release has reported, and that were then not stored."""
+    """Yield the snapshots that a release has reported, and that are not stored yet or were lost."""
     for run in facts.state.snapshots:
         is_recent = facts.now < run.updated_at + EVENT_LIFETIME
-        if run.scope and run.copied_at and run.state == "failed" and is_recent:
+        if run.local_keys:
+            if run.errors and facts.wall > run.copied_at + UPLOAD_GRACE:
+                yield Problem(
+                    kind="snapshot",
+                    subject=f"{run.id}/local",
+                    name=listed({name for name, _ in run.local_keys}),
+                    severity="warning",
+                    label="Snapshot before a release not stored",
+                    detail="; ".join(run.errors)[:MAX_DETAIL_LENGTH],
+                    fix="remove the cause, and run 'swarmpy snapshot create'. A rollback can use the node's "
+                    "local copy, which stays for a week or until the next release",
+                    link="volumes",
+                    delay=0,
+                )
+        elif run.scope and run.copied_at and run.state == "failed" and is_recent:
             yield Problem(
                 kind="snapshot",
                 subject=run.id,

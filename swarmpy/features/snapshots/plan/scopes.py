@@ -1,15 +1,17 @@
 """Snapshots that have a scope: what they read, and in which order they run."""
 
+from collections.abc import Collection
+
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan.exclusion import excluded_names
 from swarmpy.features.snapshots.plan.selection import MISSING, Selection, select
-from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings, VolumeSnapshot
+from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.restores import is_restoring
-from swarmpy.plan.volumes.saved import Key, history, volume_entries, without_snapshot
+from swarmpy.plan.volumes.saved import Key, history, without_snapshot
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -37,30 +39,30 @@ def is_any_awaited(state: ClusterState) -> bool:
 
 
 def narrowed(
-    state: ClusterState, settings: SnapshotSettings, scope: SnapshotScope
+    state: ClusterState, settings: SnapshotSettings, scope: SnapshotScope, required: Collection[Key] = ()
 ) -> tuple[SnapshotScope, tuple[str, ...]]:
     """Return the scope without the volumes that must hold nothing up, and warnings about those."""
     excluded = excluded_names(state, {name for name, _ in scope.volumes}, settings.exclude)
     keys = [key for key in scope.volumes if key[0] not in excluded]
     if scope.reason == "release":
-        entries = volume_entries(state)
-        reasons = {key: _obstacle(state, settings, key, entries.get(key)) for key in keys}
+        reasons = {key: _obstacle(state, key, is_required=key in required) for key in keys}
     else:
         reasons = {key: "it is excluded from snapshots" if key not in keys else "" for key in scope.volumes}
     warnings = tuple(without_snapshot(state, key, reason) for key, reason in reasons.items() if reason)
     return replace(scope, volumes=tuple(key for key in keys if not reasons[key])), warnings
 
 
-def _obstacle(state: ClusterState, settings: SnapshotSettings, key: Key, entry: VolumeSnapshot | None) -> str:
+def _obstacle(state: ClusterState, key: Key, *, is_required: bool) -> str:
+    """Return why a release does not even try to copy a volume. It does try for data that it may migrate."""
     node = state.nodes.get(key[1])
     record = state.volume_on(*key)
-    if settings.suspended:
-        return "snapshots are suspended since the cluster was restored"
-    if not is_reachable(node):
-        return "the node is down"
+    if node is None:
+        return "the node was removed"
     if record is not None and (record.missing or is_restoring(record)):
         return "it is missing" if record.missing else "it is being restored"
-    return sickness.describe(node) or (entry.error if entry else "")
+    if is_required:
+        return ""
+    return sickness.describe(node) if is_reachable(node) else "the node is down"
 
 
 def select_within(
@@ -77,5 +79,7 @@ def select_within(
     errors = ((key, error) for key, error in selection.errors.items() if key in run.keys)
     selection.errors = {key: error for key, error in errors if error != MISSING or reason == "request"}
     failed = {node_id: text for node_id, text in listings.items() if isinstance(text, str)}
-    selection.errors |= {key: failed[key[1]] for key in run.keys if key[1] in failed}
+    selection.errors |= {
+        key: failed[key[1]] for key in run.keys if key[1] in failed and key not in selection.excluded
+    }
     return selection

@@ -1,10 +1,13 @@
 """The interface for reading volumes consistently while containers write to them."""
 
-from collections.abc import Callable, Collection, Sequence
-from contextlib import AbstractAsyncContextManager
+import asyncio
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from typing import Protocol
+from weakref import WeakValueDictionary
 
+from swarmpy.model.streams.snapshots import CopyRecord
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume
 from swarmpy.ports.volumes import VolumeError
 
@@ -27,6 +30,21 @@ class Writer:
     volumes: frozenset[str]
     started_at: str
     paused: bool = False
+
+
+class CopyLocks:
+    """Lets one request at a time change a volume's copy. A former leader's request may still be ending."""
+
+    def __init__(self) -> None:
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    @asynccontextmanager
+    async def held(self, names: Iterable[str]) -> AsyncIterator[None]:
+        """Have the volumes' locks during the block."""
+        async with AsyncExitStack() as locks:
+            for name in sorted(set(names)):
+                await locks.enter_async_context(self._locks.setdefault(name, asyncio.Lock()))
+            yield
 
 
 class Freeze(Protocol):
@@ -71,6 +89,10 @@ class LiveVolumes(Protocol):
     def binds(self) -> Binds:
         """The sources of bind mounts."""
 
+    @property
+    def locks(self) -> CopyLocks:
+        """The locks of the copies."""
+
     def cpu_time(self) -> float:
         """Return the CPU seconds that this node's ended child processes have used."""
 
@@ -94,7 +116,7 @@ class LiveVolumes(Protocol):
     def reserving(self, volumes: Sequence[LocalVolume]) -> AbstractAsyncContextManager[None]:
         """Keep the volumes' copies during the block. At other times, whatever needs their space removes them.
 
-        If the disk is about to fill, the block is cancelled, the copies are removed, and this raises.
+        If the disk is about to fill, the block is cancelled, the copies without a record go, and this raises.
         """
 
     async def update_copy(self, volume: LocalVolume, progress: Callable[[int], None]) -> None:
@@ -106,4 +128,19 @@ class LiveVolumes(Protocol):
         """Prepare a freeze of at most `limit` seconds. It ends with the block at the latest."""
 
     async def remove_copy(self, volume: LocalVolume) -> None:
-        """Remove the volume's copy, if it has one."""
+        """Remove the volume's copy, if it has one. Its record stays."""
+
+    async def read_record(self, volume: LocalVolume) -> CopyRecord | None:
+        """Return the record that holds the volume's copy, if it has a readable one."""
+
+    async def write_record(self, volume: LocalVolume, record: CopyRecord) -> None:
+        """Replace the record, atomically and durably. Before a copy is called complete, it is on disk."""
+
+    async def forget_record(self, volume: LocalVolume) -> None:
+        """Delete the record, durably. This works on a full disk."""
+
+    async def write_back(self, volume: LocalVolume) -> None:
+        """Give the volume the files of its copy, in place, which needs no space for a third one.
+
+        If it raises Unavailable, the volume has some of them. It may be repeated.
+        """

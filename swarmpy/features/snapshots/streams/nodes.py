@@ -12,9 +12,12 @@ from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.gateway import granted, with_cause
 from swarmpy.features.snapshots.streams.repository import tolerant_listing
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.objects import Node, Repository
+from swarmpy.model.objects import Node, Repository, Snapshot
 from swarmpy.model.snapshots import SHORT_ID_LENGTH, is_path
 from swarmpy.model.streams import snapshots as ss
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.releases import local_copies
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, call_node
 from swarmpy.streams.fan_out import ask_each
 from swarmpy.streams.volume_copy import find_volumes
@@ -81,10 +84,26 @@ async def _forget(restic: Restic, repository: Repository, probes: Sequence[str])
         await asyncio.wait_for(restic.forget(repository, probes), FORGET_TIMEOUT)
 
 
-async def remove_copies(open_stream: OpenStream, node: Node, keep: Iterable[str] = ()) -> str:
-    """Remove the node's local copies of all volumes but `keep`. It suits `ask_each`."""
-    await call_node(open_stream, node, ss.CLEAN, ss.CleanParams(keep=tuple(keep)))
+async def remove_copies(
+    open_stream: OpenStream, state: ClusterState, node: Node, keep: Iterable[str] = ()
+) -> str:
+    """Remove the node's local copies, except those of `keep` and the held ones. It suits `ask_each`."""
+    params = ss.CleanParams(keep=tuple(keep), holds=local_copies.on_node(state, node.id))
+    await call_node(open_stream, node, ss.CLEAN, params)
     return ""
+
+
+async def release_copies(open_stream: OpenStream, state: ClusterState, run: Snapshot) -> None:
+    """Let the copies that a snapshot has stored give way again. Otherwise the next snapshot does that."""
+
+    async def ask(node: Node) -> str:
+        names = tuple(name for name, node_id in run.keys if node_id == node.id)
+        params = ss.ReleaseParams(volumes=names, holds=local_copies.on_node(state, node.id))
+        await call_node(open_stream, node, ss.RELEASE, params)
+        return ""
+
+    holders = {node_id for _, node_id in run.keys}
+    await ask_each((node for node in state.nodes if node.id in holders and is_reachable(node)), ask)
 
 
 async def has_data(open_stream: OpenStream, node: Node, name: str) -> bool:

@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
-from swarmpy.features.snapshots.port.live_volumes import Writer
+from swarmpy.features.snapshots.port.live_volumes import CopyLocks, Writer
 from swarmpy.features.snapshots.port.restic import ResticError, Saved
 from swarmpy.features.snapshots.port.store import Control
 from swarmpy.features.snapshots.streams.store import NodeStore
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import ResticSnapshot
-from swarmpy.model.streams.snapshots import Lock
+from swarmpy.model.streams.snapshots import CopyRecord, Lock
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.fakes.snapshots.gateway import SimGateway
@@ -160,6 +160,7 @@ class SimLiveVolumes:
         self._copies = restic.directories
         self._frozen = frozen
         self.binds = SimBinds()
+        self.locks = CopyLocks()
 
     def cpu_time(self) -> float:
         """Return 0."""
@@ -198,6 +199,26 @@ class SimLiveVolumes:
     async def remove_copy(self, volume: LocalVolume) -> None:
         """See `LiveVolumes.remove_copy`."""
         self._copies.pop(self.directory(volume, copy=True), None)
+
+    async def read_record(self, volume: LocalVolume) -> CopyRecord | None:
+        """See `LiveVolumes.read_record`."""
+        return self._storage.holds.get(volume.name)
+
+    async def write_record(self, volume: LocalVolume, record: CopyRecord) -> None:
+        """See `LiveVolumes.write_record`."""
+        await asyncio.sleep(LATENCY)
+        self._storage.holds[volume.name] = record
+
+    async def forget_record(self, volume: LocalVolume) -> None:
+        """See `LiveVolumes.forget_record`."""
+        self._storage.holds.pop(volume.name, None)
+
+    async def write_back(self, volume: LocalVolume) -> None:
+        """See `LiveVolumes.write_back`. An interruption leaves half of the content."""
+        content = self._copies[self.directory(volume, copy=True)]
+        self._storage.content[volume.name] = content[: len(content) // 2]
+        await asyncio.sleep(LATENCY)
+        self._storage.content[volume.name] = content
 
     @asynccontextmanager
     async def freeze(

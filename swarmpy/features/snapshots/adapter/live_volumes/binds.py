@@ -126,11 +126,17 @@ class HostBinds:
             async with self._view(real, "measured") as directory:
                 growth = await files.disk_usage(Path(staged)) - await files.disk_usage(directory)
             await asyncio.to_thread(mirror.check_room, real, max(growth, 0))
-        try:
-            await run_script(views, f"cannot write to {real}", staged, real)
-            await files.flush(Path(real).parent if FILE_LABEL in target.labels else Path(real))
-        except (ResticError, VolumeError) as error:
-            raise Unavailable(str(error)) from None
+        await overwrite(real, staged)
+
+
+async def overwrite(real: str, directory: str) -> None:
+    """Give a path without links the files of `directory`, in place and durably. Raises Unavailable."""
+    try:
+        await run_script(views, f"cannot write to {real}", directory, real)
+        is_file = await asyncio.to_thread(os.path.isfile, real)
+        await files.flush(Path(real).parent if is_file else Path(real))
+    except (ResticError, VolumeError) as error:
+        raise Unavailable(str(error)) from None
 
 
 def _has_data(path: Path, is_file: bool) -> bool:

@@ -17,15 +17,24 @@ from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
+import msgspec
+
 from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.linux import children
 from swarmpy.adapters.volumes import copies, files
 from swarmpy.adapters.volumes.engine import volume_errors
 from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE, freezer, mirror
-from swarmpy.features.snapshots.adapter.live_volumes.binds import HostBinds
-from swarmpy.features.snapshots.port.live_volumes import DisturbedError, Freeze, FreezeTimeoutError, Writer
+from swarmpy.features.snapshots.adapter.live_volumes.binds import HostBinds, overwrite
+from swarmpy.features.snapshots.port.live_volumes import (
+    CopyLocks,
+    DisturbedError,
+    Freeze,
+    FreezeTimeoutError,
+    Writer,
+)
 from swarmpy.model import storage
 from swarmpy.model.snapshots import DATA_DIRECTORY, is_path
+from swarmpy.model.streams.snapshots import CopyRecord
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.ports import EngineError, VolumeError
 
@@ -178,6 +187,7 @@ class EngineLiveVolumes:
         self._client = client
         self.socket = socket
         self.binds = HostBinds(client, state_dir)
+        self.locks = CopyLocks()
         self.record = state_dir / FROZEN_FILE
         self._sizes: dict[str, int] = {}
         """The most bytes that each volume's copy has had."""
@@ -266,9 +276,7 @@ class EngineLiveVolumes:
         with ExitStack() as stack:
             for volume in volumes:
                 with volume_errors(f"lock the copy of volume {volume.name}"):
-                    descriptor = stack.enter_context(
-                        copies.lock_file(Path(self.directory(volume, copy=True)))
-                    )
+                    descriptor = stack.enter_context(copies.lock_file(self._copy(volume)))
                     await asyncio.to_thread(fcntl.flock, descriptor, fcntl.LOCK_SH)
             try:
                 async with asyncio.timeout(None) as block:
@@ -278,7 +286,8 @@ class EngineLiveVolumes:
                 if not block.expired():
                     raise
                 for volume in volumes:
-                    await self.remove_copy(volume)
+                    if await self.read_record(volume) is None:
+                        await self.remove_copy(volume)
                 raise _copy_error("the disk ran short of space") from None
 
     async def _watch_room(self, volumes: Sequence[LocalVolume], block: asyncio.Timeout) -> None:
@@ -286,7 +295,8 @@ class EngineLiveVolumes:
         while True:
             await asyncio.sleep(ROOM_POLL_INTERVAL)
             for volume in volumes:
-                if volume.name in self._sizes and await self.has_copy(volume):
+                is_own = volume.name in self._sizes and await self.read_record(volume) is None
+                if is_own and await self.has_copy(volume):
                     try:
                         await asyncio.to_thread(self._make_room, volume, 0, self._sizes[volume.name])
                     except OSError:
@@ -295,7 +305,7 @@ class EngineLiveVolumes:
 
     def _make_room(self, volume: LocalVolume, size: int, written: int) -> None:
         """Remove unused copies if `mirror.check_room` needs that, and call it. Blocks, and raises OSError."""
-        directory = Path(self.directory(volume, copy=True)).parent
+        directory = self._copy(volume).parent
         copies.free_space(directory.parent, mirror.needed_space(directory, size, written))
         mirror.check_room(directory, size, written)
 
@@ -341,6 +351,36 @@ class EngineLiveVolumes:
                 raise VolumeError(
                     f"cannot remove the copy of volume {volume.name}: {error.strerror}"
                 ) from error
+
+    def _copy(self, volume: LocalVolume) -> Path:
+        return Path(self.directory(volume, copy=True))
+
+    async def read_record(self, volume: LocalVolume) -> CopyRecord | None:
+        """Return the record of the volume's copy."""
+        with volume_errors(f"read the record of the copy of volume {volume.name}"):
+            return await asyncio.to_thread(copies.read_record, self._copy(volume))
+
+    async def write_record(self, volume: LocalVolume, record: CopyRecord) -> None:
+        """Flush a complete copy, and replace its record."""
+        copy = self._copy(volume)
+        if record.state == "complete":
+            await files.flush(copy)
+        with volume_errors(f"record the copy of volume {volume.name}"):
+            content = msgspec.json.encode(record)
+            await asyncio.to_thread(files.write_durably, copies.record_path(copy), content)
+
+    async def forget_record(self, volume: LocalVolume) -> None:
+        """Delete the record, so that no crash can bring it back for a copy that has changed since."""
+        path = copies.record_path(self._copy(volume))
+        with volume_errors(f"delete the record of the copy of volume {volume.name}"):
+            path.unlink(missing_ok=True)
+            await asyncio.to_thread(files.sync_directory, path.parent)
+
+    async def write_back(self, volume: LocalVolume) -> None:
+        """Mirror the copy onto the volume, or onto the source of a bind mount."""
+        source = str(self._copy(volume) / DATA_DIRECTORY)
+        target = volume.name if is_path(volume.name) else volume.mountpoint
+        await overwrite(await asyncio.to_thread(os.path.realpath, target), source)
 
     async def thaw_abandoned(self) -> None:
         """Unpause the containers of a freeze whose freezer was killed, retrying until the Engine answers."""

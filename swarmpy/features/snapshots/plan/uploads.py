@@ -1,0 +1,116 @@
+"""The upload of the local copies from before a release: what came of an attempt, and when the next is due.
+
+While no attempt runs, the snapshot has ended, so that it delays nothing. Its `local` entries stay a way back.
+"""
+
+from collections.abc import Mapping, Sequence
+
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.plan.manifest import Results
+from swarmpy.features.snapshots.plan.selection import Selection
+from swarmpy.model.ids import derive_id
+from swarmpy.model.objects import Snapshot, VolumeSnapshot
+from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.snapshots import Outcome
+from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.plan.problem_types import DAY, HOUR
+from swarmpy.plan.volumes.saved import Key
+from swarmpy.state.cluster_state import ClusterState
+
+LIFETIME = 7 * DAY
+"""How long a copy that cannot be stored is held. The stored snapshot would last as long."""
+MIN_DELAY, MAX_DELAY = 10 * SECOND, HOUR
+"""The bounds of the wait for the next attempt, which is a quarter of the copy's age."""
+
+
+def status_of(key: Key, outcome: Outcome, instant: int) -> VolumeSnapshot:
+    """Return the entry of a volume that is stored or has failed, before there is a manifest."""
+    return VolumeSnapshot(
+        name=key[0],
+        node_id=key[1],
+        taken_at=0 if outcome.error else instant,
+        restic_id=outcome.restic_id,
+        method=outcome.method,
+        size=outcome.size,
+        error=outcome.error,
+    )
+
+
+def resumed(run: Snapshot, listings: Mapping[str, Sequence[LocalVolume] | str]) -> Results:
+    """Return the results that a later attempt starts from. The copies to store have no outcome yet."""
+    results = Results(Selection())
+    for entry in run.volumes:
+        key = entry.name, entry.node_id
+        listing = listings.get(entry.node_id, ())
+        found = (
+            None if isinstance(listing, str) else next((one for one in listing if one.name == key[0]), None)
+        )
+        results.selection.volumes[key] = found or LocalVolume(name=entry.name)
+        results.instants[key] = entry.taken_at
+        outcome = Outcome(name=entry.name, restic_id=entry.restic_id, method=entry.method, size=entry.size)
+        if not entry.local:
+            results.outcomes[key] = replace(outcome, error=entry.error)
+        elif isinstance(listing, str):
+            results.outcomes[key] = replace(outcome, error=listing)
+        elif found is None:
+            results.outcomes[key] = replace(outcome, error="it was removed with its local copy", gone=True)
+    return results
+
+
+def concluded(state: ClusterState, run: Snapshot, results: Results, written: Snapshot | None) -> Snapshot:
+    """Return the snapshot after an attempt. `written` is what its manifest says, if it has one."""
+    listed = {(one.name, one.node_id): one for one in written.volumes} if written else {}
+    volumes, errors = [], []
+    for entry in run.volumes:
+        key = entry.name, entry.node_id
+        outcome = results.outcomes.get(key) or Outcome(name=entry.name, error="it was removed meanwhile")
+        result = listed.get(key) or replace(entry, taken_at=0, local=False, error=outcome.error)
+        if result.error:
+            errors.append(f"volume {entry.name}: {result.error}")
+        volumes.append(entry if entry.local and result.error and not outcome.gone else result)
+    if written is not None:
+        return replace(written, volumes=tuple(volumes))
+    return replace(
+        run, state="failed" if errors else "complete", errors=tuple(errors), volumes=tuple(volumes)
+    )
+
+
+def split(run: Snapshot) -> list[Snapshot]:
+    """Return a snapshot that has a manifest without its local copies, and a further one that has those."""
+    if not run.restic_id or not run.local_keys or run.scope is None:
+        return [run]
+    rest = Snapshot(
+        id=derive_id(run.id, "rest"),
+        scope=replace(run.scope, volumes=tuple(run.local_keys)),
+        state="failed",
+        requested_at=run.requested_at,
+        started_at=run.started_at,
+        ended_at=run.ended_at,
+        errors=run.errors,
+        volumes=tuple(one for one in run.volumes if one.local),
+        copied_at=run.copied_at,
+        copy=run.copy,
+    )
+    return [replace(run, volumes=tuple(one for one in run.volumes if not one.local)), rest]
+
+
+def waiting(state: ClusterState) -> list[Snapshot]:
+    """Return the snapshots that wait for another attempt."""
+    return [run for run in state.snapshots if run.ended and run.local_keys]
+
+
+def due_at(run: Snapshot) -> int:
+    """Return when the next attempt is due (wall-clock ns)."""
+    return run.ended_at + min(max((run.ended_at - run.copied_at) // 4, MIN_DELAY), MAX_DELAY)
+
+
+def retried(now: int, run: Snapshot) -> Snapshot:
+    """Return the snapshot queued again, or without its local copies once their time is up."""
+    if now < run.copied_at + LIFETIME:
+        return replace(run, state="queued", attempts=0)
+    error = f"it could not be stored for {LIFETIME // DAY} days"
+    volumes = (
+        replace(one, local=False, taken_at=0, error=error) if one.local else one for one in run.volumes
+    )
+    return replace(run, volumes=tuple(volumes), errors=(error, *run.errors))

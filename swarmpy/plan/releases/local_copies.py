@@ -1,0 +1,107 @@
+"""Which local copies of volumes are a way back, so that their nodes hold them.
+
+A volume has one copy. The snapshot before a release holds it until that is stored. See
+docs/design/snapshots.md.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from swarmpy.model.objects import Snapshot
+from swarmpy.model.snapshots import Manifest, SavedVolume
+from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.snapshots import Holds
+from swarmpy.plan.releases import data
+from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.volumes.saved import Key
+from swarmpy.state.cluster_state import ClusterState
+
+FAILURE_TIME = 24 * 3600 * SECOND
+"""How long the copy from before a failed release outranks that of the next release."""
+
+
+@dataclass(frozen=True, slots=True)
+class Hold:
+    """A copy that is a way back. With `has_failed`, it is from before a release that has failed."""
+
+    key: Key
+    number: int
+    is_in_use: bool = False
+    has_failed: bool = False
+
+
+def _of_snapshot(state: ClusterState, run: Snapshot) -> Iterator[Hold]:
+    keys = run.local_keys if run.ended or run.copied_at else run.keys
+    has_failed = False
+    if keys and run.scope and state.at < run.copy + FAILURE_TIME:
+        first = data.unrepaired_failure(state, run.scope.stack)
+        has_failed = first is not None and first.number == run.scope.release and first.state != "running"
+    for key in keys:
+        yield Hold(key, run.copy, is_in_use=not run.ended, has_failed=has_failed)
+
+
+def _of_restores(state: ClusterState) -> Iterator[Hold]:
+    restores = [((one.name, one.node_id), one.restore) for one in state.restoring_volumes()]
+    for release in state.releases:
+        if release.data and release.awaits_data:
+            restores += [((one.name, one.target), one) for one in release.data.volumes]
+    for key, restore in restores:
+        if restore is not None and restore.copy and restore.phase != "failed":
+            yield Hold(key, restore.copy, is_in_use=True)
+
+
+def holds(state: ClusterState) -> Iterator[Hold]:
+    """Yield the copies that are a way back, or are about to become one."""
+    for run in state.snapshots:
+        if run.copy:
+            yield from _of_snapshot(state, run)
+    yield from _of_restores(state)
+
+
+def on_node(state: ClusterState, node_id: str, run: Snapshot | None = None) -> Holds:
+    """Return what a request tells the node to keep. `run` may replace the copies that its release needs."""
+    required = run.required if run else ()
+    kept = (
+        (hold.key[0], hold.number)
+        for hold in holds(state)
+        if hold.key[1] == node_id and (hold.key not in required or hold.is_in_use or hold.has_failed)
+    )
+    return Holds(at=state.at, copies=tuple(sorted(kept)))
+
+
+def after_failures(state: ClusterState) -> set[Key]:
+    """Return the volumes whose copy stays the way back for the release that repairs a failed one."""
+    return {hold.key for hold in holds(state) if hold.has_failed}
+
+
+def replaced(state: ClusterState, run: Snapshot) -> set[Key]:
+    """Return the volumes whose local copy has been overwritten for a later snapshot."""
+    later = (entry for other in state.snapshots if other.copy > run.copy for entry in other.volumes)
+    return {(entry.name, entry.node_id) for entry in later if entry.taken_at and not entry.error}
+
+
+def manifest_of(state: ClusterState, run: Snapshot) -> Manifest:
+    """Describe the snapshot's local copies as if they were stored, so that a restore can choose them."""
+    assert state.cluster is not None
+    gone = replaced(state, run)
+    entries = (
+        SavedVolume(
+            name=one.name,
+            node_id=one.node_id,
+            node_name=node_name(state, one.node_id),
+            restic_id="",
+            snapshot_id=run.id,
+            taken_at=one.taken_at,
+            copy=run.copy,
+        )
+        for one in run.volumes
+        if one.local and (one.name, one.node_id) not in gone
+    )
+    return Manifest(
+        id=run.id,
+        cluster_id=state.cluster.id,
+        taken_at=run.copied_at,
+        started_at=run.started_at,
+        volumes=tuple(entries),
+        scope=run.scope,
+    )

@@ -1,0 +1,129 @@
+"""On real Engines, a job never runs on data without a copy, and the copy is a way back until it is stored."""
+
+import json
+import re
+import shlex
+import signal
+import time
+
+import pytest
+
+from swarmpy.lab import nodes
+from swarmpy.model.labels.snapshots import RELEASE_LABEL
+from tests.e2e.cluster import WEB_1, wait_until
+from tests.e2e.private_labs import new_lab
+
+pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.full, pytest.mark.timeout(600)]
+
+SMALL_DISK = """
+truncate -s 1000M /var/tmp/$1 && mkfs.ext4 -q -m 0 /var/tmp/$1
+mkdir /run/small && mount -o loop /var/tmp/$1 /run/small && rm /var/tmp/$1
+mkdir /run/small/docker && cp -a /var/lib/swarmpy /run/small/swarmpy
+for name in docker swarmpy; do mount --bind /run/small/$name /var/lib/$name; done
+"""
+WRITER = "test -e /data/schema || echo 1 >/data/schema; while :; do date >/data/tick; sleep 0.2; done"
+
+
+class Shop:
+    """A service that keeps writing to its volume, and a job that raises the schema in it."""
+
+    def __init__(self, cluster, directory, node):
+        self.cluster = cluster
+        self.file = directory / "stack.yml"
+        self.node = node
+        self.deploy()
+
+    def run(self, *args, status=0, via="m1"):
+        result = self.cluster.swarmpy(*args, check=False, seconds=150, node=via)
+        print("$ swarmpy", *args, f"\n{result.stdout}{result.stderr}", flush=True)
+        assert status in (None, result.returncode)
+        return result.stdout + result.stderr
+
+    def deploy(self, schema=0, *flags, status=0, via="m1"):
+        place = {"placement": {"constraints": [f"node.hostname=={self.node}"]}}
+        common = {"image": WEB_1, "stop_signal": "SIGKILL", "volumes": ["data:/data"]}
+        services = {"db": common | {"command": ["sh", "-c", WRITER], "deploy": place}}
+        if schema:
+            command = ["sh", "-c", f"echo {schema} >/data/schema"]
+            services["migrate"] = common | {"command": command, "deploy": place | {"mode": "replicated-job"}}
+        self.file.write_text(json.dumps({"services": services, "volumes": {"data": {}}}))
+        return self.run("stack", "deploy", *flags, "-c", str(self.file), "shop", status=status, via=via)
+
+    def shell(self, script):
+        command = "run", "--rm", "--network=none", "-v", "shop_data:/data", "busybox", "sh", "-ec", script
+        return self.cluster.engine(*command, node=self.node, seconds=200).stdout.strip()
+
+    def fill(self, name, mebibytes):
+        self.shell(f"dd if=/dev/urandom of=/data/{name} bs=1M count={mebibytes}")
+
+    def undo(self, output, *flags, status=0, via="m1"):
+        command = re.search(r"swarmpy (stack rollback --data --to \d+ shop)", output)[1]
+        return self.run(*shlex.split(command), *flags, status=status, via=via)
+
+    def wait_until_stored(self, via="m1"):
+        def is_stored():
+            rows = self.cluster.swarmpy("snapshot", "ls", "--format={{.Status}}", node=via, check=False)
+            return set(rows.stdout.split()) == {"complete"}
+
+        wait_until(is_stored, 120, "every snapshot is stored")
+
+
+def test_data_that_fills_much_of_a_single_disk_has_its_local_copy_as_the_way_back(tmp_path):
+    with new_lab("small", workers=0) as cluster:
+        lab, member = cluster.lab, cluster.lab.node("m1")
+        cluster.kill("m1", "daemon")
+        nodes.signal_program(lab, member, "engine", signal.SIGTERM)
+        wait_until(lambda: nodes.find_program(lab, member, "engine") is None, 30, "the Engine stops")
+        cluster.exec_on("m1", "sh", "-ec", SMALL_DISK, "sh", lab.name)
+        cluster.start_all()
+        wait_until(cluster._is_healthy, 45, "m1 runs on a small disk")
+        shop = Shop(cluster, tmp_path, "m1")
+        shop.fill("rows", 290)
+        shop.fill("more", 250)
+        assert f"{RELEASE_LABEL}=optional" in shop.deploy(2, status=1)
+        assert shop.shell("rm /data/more; cat /data/schema") == "1"
+
+        before = shop.shell("md5sum /data/rows")
+        output = shop.deploy(2)
+        assert shop.shell("echo lost >/data/rows; cat /data/schema") == "2"
+        cluster.kill("m1", "daemon")
+        cluster.start("m1", "daemon")
+        wait_until(cluster._is_healthy, 45, "the daemon is back")
+        shop.run("snapshot", "create", status=None)
+        shop.undo(output)
+        assert (shop.shell("cat /data/schema"), shop.shell("md5sum /data/rows")) == ("1", before)
+
+
+def test_an_upload_outlasts_a_partition_and_a_leader_and_a_rollback_outlasts_the_holders(tmp_path):
+    with new_lab("uploads", managers=3, workers=1) as cluster:
+        shop = Shop(cluster, tmp_path, "w1")
+        shop.fill("rows", 200)
+        output = shop.deploy(2, "--detach")
+        with cluster.cut_off("w1"):
+            time.sleep(8)
+        leader = cluster.leader()
+        via = "m2" if leader == "m1" else "m1"
+        cluster.kill(leader, "daemon")
+        time.sleep(5)
+        cluster.start(leader, "daemon")
+        wait_until(lambda: shop.shell("cat /data/schema") == "2", 90, "the job has run")
+        shop.wait_until_stored(via)
+        shop.undo(output, via=via)
+        assert shop.shell("cat /data/schema") == "1"
+
+        cluster.kill("w1", "daemon")
+        assert f"{RELEASE_LABEL}=optional" in shop.deploy(3, status=1)
+        assert shop.shell("cat /data/schema") == "1"
+
+
+def test_the_local_copy_is_the_way_back_while_both_holders_are_down(tmp_path):
+    with new_lab("holders", workers=2) as cluster:
+        shop = Shop(cluster, tmp_path, "m1")
+        shop.run("snapshot", "create")
+        for name in ("w1", "w2"):
+            cluster.kill(name, "node")
+        output = shop.deploy(2)
+        assert shop.shell("cat /data/schema") == "2"
+        assert "--no-snapshot" in shop.undo(output, status=1)
+        shop.undo(output, "--no-snapshot")
+        assert shop.shell("cat /data/schema") == "1"
