@@ -22,6 +22,7 @@ from typing import Any
 import uvloop
 
 from swarmpy import __version__, dns_standby
+from swarmpy.adapters import ca_store
 from swarmpy.adapters.balancer_fallback import FallbackBalancer, MigratingBalancer, preferred_name
 from swarmpy.adapters.clock import SystemClock, SystemEntropy
 from swarmpy.adapters.disk import FileDisk
@@ -609,6 +610,7 @@ def main(argv: list[str] | None = None) -> int:
     priority.set_niceness(NICENESS)
     priority.protect_self()
     descriptors.raise_nofile_limit()
+    ca_store.disable_strict_checks()
     try:
         return uvloop.run(
             serve(

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
+from swarmpy.adapters import ca_store
 from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.docker.engine import names_rate_limit
 from swarmpy.features.git.port import PRIVATE_IMAGE, TagLookup
@@ -74,8 +75,9 @@ class EngineRegistries:
         repository, _, tag = canonical_name(name).removeprefix(f"{host}/").rpartition(":")
         repository = repository if host or "/" in repository else f"library/{repository}"
         failures = []
+        connector = aiohttp.TCPConnector(ssl=await ca_store.client_context())
         async with aiohttp.ClientSession(
-            timeout=aiohttp.ClientTimeout(total=TIMEOUT), trust_env=True
+            connector=connector, timeout=aiohttp.ClientTimeout(total=TIMEOUT), trust_env=True
         ) as session:
             for origin in _origins(config, host):
                 own = auth if host or origin == _HUB else ""

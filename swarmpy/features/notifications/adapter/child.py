@@ -17,6 +17,8 @@ from typing import Any
 import apprise
 from apprise.conversion import convert_between, text_to_markdown
 
+from swarmpy.adapters import ca_store
+
 MAX_SECONDS = 30
 """Ends the process if the daemon is no longer there to do so."""
 READ_TIMEOUT = 20.0
@@ -107,6 +109,7 @@ def _shorten(text: str, ending: str, size: Callable[[str], int], room: int) -> s
 def main() -> None:
     """Answer one request."""
     signal.alarm(MAX_SECONDS)
+    ca_store.disable_strict_checks()
     try:
         with redirect_stdout(sys.stderr):
             reply = serve(json.load(sys.stdin))

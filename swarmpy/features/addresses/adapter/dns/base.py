@@ -8,6 +8,7 @@ from typing import Any
 
 import aiohttp
 
+from swarmpy.adapters import ca_store
 from swarmpy.features.addresses.plan.dns_sets import RecordSet, RecordSets
 from swarmpy.features.addresses.port.dns import DnsError
 from swarmpy.model.specs.dns_provider import DnsProvider
@@ -57,7 +58,8 @@ async def request_json(
     method: str, url: str, headers: Mapping[str, str], body: object = None, *, socket: str = ""
 ) -> Any:
     """Return the decoded reply, if any. Redirects are errors, since they would pass the credentials on."""
-    connector = aiohttp.UnixConnector(socket) if socket else None
+    context = await ca_store.client_context()
+    connector = aiohttp.UnixConnector(socket) if socket else aiohttp.TCPConnector(ssl=context)
     data = bytearray()
     try:
         async with (
