@@ -1,4 +1,4 @@
-"""Stand-ins for the official Python, Node.js, PHP and Redis images, made from Debian 12's packages.
+"""Stand-ins for the official Python, Node.js, PHP and Redis images, made from Debian 12's packages and conda-forge's Node.js.
 
 python -m tests.applications.base_images     build the missing ones into ~/.cache/swarmpy-images (needs root)
 
@@ -9,6 +9,7 @@ official images: `sh -c "a && b"` stays PID 1 there, and ignores SIGTERM.
 import fcntl
 import hashlib
 import io
+import os
 import re
 import subprocess
 import sys
@@ -20,6 +21,7 @@ from pathlib import Path
 
 from swarmpy.lab import images
 from tests import debian
+from tests.docker_cli import from_conda_forge
 
 CACHE = Path.home() / ".cache" / "swarmpy-images"
 SUITE = "bookworm"
@@ -45,6 +47,8 @@ class BaseImage:
     prepare: str = ""
     """A script that does the work of the packages' own, in the unpacked tree."""
     settings: Mapping[str, object] = field(default_factory=dict)
+    conda_package: str = ""
+    """Goes to /usr/local, with micromamba."""
 
     @property
     def archive(self) -> Path:
@@ -64,10 +68,18 @@ PYTHON = BaseImage(
     """,
 )
 NODE = BaseImage(
-    "node:18",
-    ("nodejs", "node-ws"),
-    ("usr/bin/node", "usr/share/nodejs", "usr/lib/ssl/openssl.cnf", "etc/ssl/openssl.cnf"),
+    "node:26",
+    ("node-ws",),
+    (
+        "usr/local/bin/node",
+        "usr/local/lib/node",
+        "lib/*/libdl.so.2",
+        "lib/*/libpthread.so.0",
+        "lib/*/librt.so.1",
+    ),
     ("node",),
+    prepare="mkdir /usr/local/lib/node && cp -rL /usr/share/nodejs/ws /usr/local/lib/node/",
+    conda_package="nodejs=26",
 )
 PHP = BaseImage(
     "php:8.2-fpm-nginx",
@@ -119,10 +131,12 @@ def build_missing() -> None:
 
 
 def _build(image: BaseImage, suite: debian.Suite) -> None:
-    print(f"Building {image.reference} from Debian's packages", flush=True)
+    print(f"Building {image.reference}", flush=True)
     with tempfile.TemporaryDirectory(dir=CACHE) as place:
         root, archive = Path(place, "root"), Path(place, "image.tar")
         suite.unpack((*_COMMON_PACKAGES, *image.packages), root)
+        if image.conda_package and not from_conda_forge(image.conda_package, root / "usr/local"):
+            raise debian.DownloadError(f"micromamba is missing, or could not fetch {image.conda_package}")
         _run_in(root, "/bin/busybox", "sh", "-ec", image.prepare)
         layers = (_layer(root, image),)
         built = images.Image(image.reference, layers, image.command, settings=image.settings)
@@ -165,7 +179,8 @@ def _libraries(root: Path, path: Path) -> list[str]:
     names = [f"/{one.relative_to(root)}" for one in (loader, path)]
     if path == loader:
         return names
-    return [names[0], *re.findall(r"=> (/\S+)", _run_in(root, names[0], "--list", names[1]))]
+    listed = re.findall(r"=> (/\S+)", _run_in(root, names[0], "--list", names[1]))
+    return [names[0], *map(os.path.normpath, listed)]
 
 
 def _run_in(root: Path, *command: str) -> str:

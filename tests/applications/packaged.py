@@ -39,19 +39,19 @@ ISSO = Package(
     "isso:0.14",
     (
         *(sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", "packages"),
+        *("--python-version", "3.11", "--no-compile"),  # the image's
         *("isso==0.14.0", "bleach==6.4.0", "html5lib==1.1", "itsdangerous==2.2.0", "jinja2==3.1.6"),
         *("markupsafe==3.0.4", "mistune==3.4.0", "six==1.17.0", "webencodings==0.6.1", "werkzeug==3.1.9"),
     ),
     "FROM python:3.11\nCOPY packages /packages\nENV PYTHONPATH=/packages\n",
 )
 VITE = Package(
-    "vite:5",
+    "vite:8",
     (
         *("npm", "install", "--silent", "--no-audit", "--no-fund", "--ignore-scripts", "--prefix", "."),
-        "vite@5.4.11",
-        "rollup@npm:@rollup/wasm-node@4.28.1",  # the native one needs libraries that the image lacks
+        "vite@8.4.6",
     ),
-    "FROM node:18\nCOPY node_modules /node_modules\n",
+    "FROM node:26\nCOPY node_modules /node_modules\n",
 )
 
 

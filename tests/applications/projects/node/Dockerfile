@@ -1,4 +1,4 @@
-FROM node:18
+FROM node:26
 WORKDIR /app
 COPY . .
 EXPOSE 3000

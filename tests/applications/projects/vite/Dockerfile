@@ -1,9 +1,9 @@
-FROM vite:5 AS build
+FROM vite:8 AS build
 WORKDIR /app
 COPY . .
 RUN node /node_modules/vite/bin/vite.js build --base /site/ --outDir site
 
-FROM node:18
+FROM node:26
 WORKDIR /app
 COPY --from=build /app .
 EXPOSE 3000
