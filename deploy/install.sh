@@ -6,15 +6,22 @@
 #   sudo deploy/install.sh FILE.whl              from a wheel
 #   sudo deploy/install.sh GIT_URL[#REF]         from a git repository, at a branch, tag or commit
 #
-# It installs Debian's docker.io unless there is a Docker Engine already, puts swarmpy in a virtual environment under
-# /opt/swarmpy, and runs `swarmpy install`. Set PYTHON to choose the interpreter.
+# It puts swarmpy and a Python of its own under /opt/swarmpy, installs Debian's docker.io unless there is a Docker Engine
+# already, and runs `swarmpy install`. One of these variables can be set, and the machine remembers it for upgrades:
+#
+#   PYTHON_CHANNEL=URL or /FOLDER                fetch that Python from a copy of the channel conda-forge
+#   PYTHON=/path/to/python3                      use this Python 3.15 instead, which must stay installed
 set -euo pipefail
 export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
 umask 022
 
 RELEASES=/opt/swarmpy/releases
+PYTHON_SOURCE=/opt/swarmpy/python-source
+SYSTEM_PYTHON=/usr/bin/python3
+CA_STORE=/etc/ssl/certs/ca-certificates.crt
 COMMAND=/usr/local/bin/swarmpy
 SOCKET=/run/swarmpy/swarmpy.sock
+SYSTEMD=/run/systemd/system
 OS_RELEASE=/etc/os-release
 OLDEST_KERNEL=5.10
 BUILDKIT_ENGINE=26.1
@@ -41,7 +48,7 @@ os_field() { sed -n "s/^$1=//p" "$OS_RELEASE" 2>/dev/null | tr -d "\"'"; }
 check_system() {
     case " $(os_field ID) $(os_field ID_LIKE) " in
     *" debian "* | *" ubuntu "*) ;;
-    *) refuse "this script supports Debian and Ubuntu, not $(os_field PRETTY_NAME). Install Python 3.11 or newer," \
+    *) refuse "this script supports Debian and Ubuntu, not $(os_field PRETTY_NAME). Install Python 3.15," \
         "libnftables and a Docker Engine, install swarmpy with pip, and run \`swarmpy install\`." ;;
     esac
     at_least "$(uname -r)" "$OLDEST_KERNEL" ||
@@ -50,42 +57,50 @@ check_system() {
 
 check_privileges() {
     [ "$(id -u)" = 0 ] || refuse "only root can install system services. Run it with sudo."
-    [ -d /run/systemd/system ] || refuse "systemd is not running here, and the daemon is installed as a systemd service."
+    [ -d "$SYSTEMD" ] || refuse "systemd is not running here, and the daemon is installed as a systemd service."
 }
 
-# conda's Python lacks the two system calls.
-suitable_python() {
-    "$1" -I -c 'import os, sys; os.memfd_create, os.pidfd_open; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1
+check_engine() {
+    if { has dockerd || has docker; } && ! systemctl cat docker.service >/dev/null 2>&1; then
+        refuse "Docker is installed, but there is no docker.service. Install the Engine that belongs to it" \
+            "(docker.io or docker-ce; the snap is not supported)."
+    fi
 }
 
-# Sets $python. It is empty if the machine has no Python yet and its distribution's will do.
+suitable_python() { "$1" -I -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 15))' >/dev/null 2>&1; }
+
+# Sets $python_source to PYTHON=PATH or PYTHON_CHANNEL=CHANNEL: what is given, or else what was given last time.
+read_python_source() {
+    if [ -n "${PYTHON:-}" ] && [ -n "${PYTHON_CHANNEL:-}" ]; then
+        refuse "both PYTHON and PYTHON_CHANNEL are set. Choose one."
+    elif [ -n "${PYTHON:-}" ]; then
+        python_source=PYTHON=$(realpath --canonicalize-missing --no-symlinks -- "$(command -v -- "$PYTHON" || echo "$PYTHON")")
+    elif [ -n "${PYTHON_CHANNEL:-}" ]; then
+        python_source=PYTHON_CHANNEL=$PYTHON_CHANNEL
+    elif [ -s "$PYTHON_SOURCE" ]; then
+        python_source=$(tr -d '\r' <"$PYTHON_SOURCE")
+    else
+        python_source=PYTHON_CHANNEL=conda-forge
+    fi
+}
+
+# Sets either $python or $channel.
 choose_python() {
-    local candidate
-    python=
-    if [ -n "${PYTHON:-}" ]; then
-        suitable_python "$PYTHON" || refuse "PYTHON=$PYTHON is not a Python 3.11 or newer with os.pidfd_open."
-        python=$(command -v "$PYTHON")
-        return
-    fi
-    for candidate in /usr/bin/python3 /usr/bin/python3.{14,13,12,11} /usr/local/bin/python3{,.14,.13,.12,.11}; do
-        if suitable_python "$candidate"; then
-            python=$candidate
-            return
-        fi
-    done
-    if [ -e /usr/bin/python3 ] || ! distribution_has_python; then
-        refuse "swarmpy needs Python 3.11 or newer, and $(os_field PRETTY_NAME) has an older one." \
-            "Upgrade to Debian 12 or Ubuntu 24.04, or install a newer Python beside it (Ubuntu 22.04:" \
-            "apt-get install python3.11-venv) and, unless it is in /usr/bin, name it: sudo PYTHON=/path/to/python3 $0."
-    fi
-}
-
-distribution_has_python() {
-    local version
-    version=$(os_field VERSION_ID)
-    case "$(os_field ID)" in
-    debian) at_least "${version:-12}" 12 ;; # testing and unstable have no number
-    *) at_least "$version" 23.04 ;;
+    local instead="or let swarmpy bring its own with PYTHON_CHANNEL=conda-forge (--python-channel in \`swarmpy node\`)."
+    read_python_source
+    python='' channel=''
+    case $python_source in
+    PYTHON=*)
+        python=${python_source#*=}
+        suitable_python "$python" || refuse "$python_source is not a Python 3.15 or newer with the venv module. Name one, $instead"
+        [[ $(realpath "$python") != "$RELEASES"/* && $python != "$RELEASES"/* ]] ||
+            refuse "$python_source belongs to a release, which an upgrade removes. Name another, $instead"
+        ;;
+    PYTHON_CHANNEL=conda-forge | PYTHON_CHANNEL=http://?* | PYTHON_CHANNEL=https://?* | PYTHON_CHANNEL=/*)
+        channel=${python_source#*=}
+        ;;
+    PYTHON_CHANNEL=*) refuse "$python_source is not conda-forge, an HTTP URL or a folder's absolute path." ;;
+    *) refuse "$PYTHON_SOURCE must hold PYTHON=PATH or PYTHON_CHANNEL=CHANNEL. Correct or remove it." ;;
     esac
 }
 
@@ -105,30 +120,26 @@ check_source() {
     fi
 }
 
-# Lets the new version refuse an upgrade, such as that of a cluster with older nodes. The CLI needs only the standard
-# library, so it runs from a checkout or a wheel. A git URL has yet to be fetched, and is checked by `swarmpy install`.
+# Lets the new version refuse an upgrade, such as that of a cluster with older nodes.
 check_upgrade() {
-    [ -S "$SOCKET" ] && [ -n "$python" ] && [ "$kind" != git ] || return 0
-    PYTHONPATH=$source "$python" -BP -m swarmpy install --dry-run >/dev/null || exit 1
+    [ -S "$SOCKET" ] || return 0
+    "$release/bin/swarmpy" install --dry-run >/dev/null || exit 1
 }
 
 # ---------------------------------------------------------------- system packages
 
+# What it takes to fetch a release. A machine that runs swarmpy has these already.
+missing_for_fetching() {
+    [ -n "$python" ] || "$SYSTEM_PYTHON" -I -c 'import ensurepip' 2>/dev/null || echo python3-venv
+    [ -e "$CA_STORE" ] || echo ca-certificates
+    [ "$kind" != git ] || has git || echo git
+}
+
 missing_packages() {
-    if [ -z "$python" ]; then
-        echo python3-venv
-    elif ! "$python" -I -c 'import ensurepip' 2>/dev/null; then
-        "$python" -I -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])'
-    fi
-    if ! has dockerd && ! has docker; then
-        echo docker.io
-    elif ! systemctl cat docker.service >/dev/null 2>&1; then
-        refuse "Docker is installed, but there is no docker.service. Install the Engine that belongs to it" \
-            "(docker.io or docker-ce; the snap is not supported)."
-    fi
+    has dockerd || has docker || echo docker.io
     # Without its parser, an Engine on a kernel with AppArmor starts no container.
     if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then echo apparmor; fi
-    has git || printf '%s\n' git ca-certificates
+    has git || echo git
     has iptables || echo iptables
     has modprobe || echo kmod
     has rsync || echo rsync
@@ -181,17 +192,17 @@ add_package() {
 # Prints the installed packages that match a pattern.
 installed() { { dpkg-query --show --showformat '${db:Status-Status} ${Package}\n' "$1" 2>/dev/null || true; } | sed -n 's/^installed //p'; }
 
+# $1: the function that names what is missing.
 install_packages() {
     local wanted
-    wanted=$(missing_packages)
+    wanted=$("$1")
     [ -n "$wanted" ] || return 0
     update_lists
     # shellcheck disable=SC2086 # one word for each package
     apt_install $wanted
     # The package starts a proxy of its own. The daemon runs its own, and only once there is a route.
     if grep -qx haproxy <<<"$wanted"; then systemctl disable --quiet --now haproxy.service; fi
-    has docker || apt_install docker-cli # a package of its own since Debian 13
-    python=${python:-/usr/bin/python3}
+    if grep -qx docker.io <<<"$wanted" && ! has docker; then apt_install docker-cli; fi # a package of its own since Debian 13
 }
 
 engine_version() { dockerd --version 2>/dev/null | sed -nE 's/^Docker version ([0-9]+\.[0-9]+).*/\1/p'; }
@@ -241,42 +252,39 @@ clone() {
     source=$work/clone
 }
 
-# Copies the source to $work/source, so that building leaves nothing in a checkout.
+# Copies the source to $work/source, so that building leaves nothing in a checkout. Sets $pins to the folder of its lock files.
 stage_source() {
     mkdir "$work/source"
     if [ "$kind" = wheel ]; then
         cp -- "$source" "$work/source/"
-        return
-    fi
-    if [ "$kind" = git ]; then clone; fi
-    tar -C "$source" --dereference --hard-dereference --exclude=__pycache__ -cf - "${SOURCE_FILES[@]}" |
-        tar -C "$work/source" --no-same-owner --no-same-permissions -xf -
-}
-
-source_digest() {
-    { "$python" -I -c 'import sys; print(sys.executable, sys.version_info[:2])' &&
-        (cd "$work/source" && find . -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum); } | sha256sum | cut -c 1-12
-}
-
-# Prints the source's lock file. Wheels of 0.1.0 have none.
-lock_file() {
-    if [ "$kind" = wheel ]; then
-        "$python" -I -c 'import sys, zipfile
-lock = zipfile.Path(sys.argv[1], "swarmpy/host/requirements.lock")
-print(lock.read_text() if lock.exists() else "")' "$work"/source/*.whl
+        "${python:-$SYSTEM_PYTHON}" -I -m zipfile --extract "$source" "$work/wheel" 2>/dev/null ||
+            refuse "$source is not a wheel, or is damaged."
+        pins=$work/wheel/swarmpy/host
     else
-        cat "$work/source/requirements.lock"
+        if [ "$kind" = git ]; then clone; fi
+        tar -C "$source" --dereference --hard-dereference --exclude=__pycache__ -cf - "${SOURCE_FILES[@]}" |
+            tar -C "$work/source" --no-same-owner --no-same-permissions -xf -
+        pins=$work/source/swarmpy/host
     fi
+    [ -f "$pins/python.lock" ] || refuse "that is not swarmpy 0.9.0 or newer. Install an older release with its own deploy/install.sh."
 }
 
-# Removes the hashes from a lock file. The markers stay: a package may have one version for each Python.
+# The source includes its lock files, so other pins give another release.
+source_digest() {
+    {
+        if [ -n "$python" ]; then "$python" -I -c 'import sys; print(sys.executable, sys.version_info[:2])'; fi
+        (cd "$work/source" && find . -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum)
+    } | sha256sum | cut -c 1-12
+}
+
+# Removes the hashes from a lock file. The markers stay.
 constraints() { sed -nE 's/^([a-z0-9._-]+==[^\\]+).*/\1/p'; }
 
 had_module() { compgen -G "$RELEASES/*/lib/*/site-packages/$1" >/dev/null; }
 
 pip_install() {
     "$release/bin/python" -m pip install --use-pep517 --no-cache-dir --no-input --disable-pip-version-check \
-        --progress-bar off --constraint "$work/constraints" "$@" |
+        --progress-bar off --constraint "$release/constraints.txt" "$@" |
         sed -un -E 's/^(Collecting|Processing|Successfully installed) /    &/p'
 }
 
@@ -290,32 +298,16 @@ keep_dns_providers() {
     done
 }
 
-# A distribution upgrade replaces Python with a version that the release's packages were not built for. So the release
-# keeps a copy of the interpreter, in a second virtual environment with the same packages. The copy gets no security
-# updates, and is used only once the original is gone.
-keep_spare_python() {
-    local program stdlib spare=$release/spare
-    program=$(realpath "$python")
-    stdlib=$("$python" -I -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')
-    mkdir -p "$spare/bin" "$spare/base/bin" "$spare/base/lib"
-    tar -C "${stdlib%/*}" --exclude={test,site-packages,'config-3*'} -cf - "${stdlib##*/}" | tar -C "$spare/base/lib" -xf -
-    cp "$program" "$spare/base/bin/python"
-    ln -s ../base/bin/python "$spare/bin/python"
-    ln -s ../lib "$spare/lib"
-    printf 'home = %s\ninclude-system-site-packages = false\n' "$spare/base/bin" >"$spare/pyvenv.cfg"
-    rm "$release"/bin/python*
-    ln -s python "$release/bin/python3"
-    # Debian can remove most of the standard library and leave the program. `exec -a` keeps this script as
-    # sys.executable, which the systemd unit and the daemon's children run.
-    cat >"$release/bin/python" <<END
-#!/bin/bash -p
-[ -x ${program@Q} ] && [ -e ${stdlib@Q}/asyncio/__init__.py ] && exec -a "\$0" ${program@Q} "\$@"
-exec ${spare@Q}/bin/python "\$@"
-END
-    chmod 755 "$release/bin/python"
+# pip, certifi and botocore each bring a list of CAs.
+use_ca_store() { find "$release/lib" -name cacert.pem -exec ln -sfn "$CA_STORE" {} \;; }
+
+fetch_python() {
+    say "Fetching Python"
+    "$SYSTEM_PYTHON" -I "$pins/private-python" install --channel "$channel" "$release/python" ||
+        refuse "Python could not be fetched; the reason is above. PYTHON_CHANNEL can name a mirror or a folder."
 }
 
-# Each version gets a virtual environment of its own, so the running daemon's files are never replaced.
+# Each version gets a Python and a virtual environment of its own, so the running daemon's files are never replaced.
 build_release() {
     local requirements=("$work"/source/*.whl)
     if [ -e "$release/complete" ]; then
@@ -325,17 +317,21 @@ build_release() {
     [ "$kind" = wheel ] || requirements=("$work/source")
     # An upgrade keeps the extra `dns`, without which wildcard certificates would not be renewed.
     if had_module lexicon; then requirements+=('dns-lexicon[route53]'); fi
-    lock_file | constraints >"$work/constraints" || fail "cannot read $source."
-    say "Installing swarmpy in $release"
+    unfinished=$release
     rm -rf "$release"
-    if ! "$python" -m venv "$release" || ! pip_install "${requirements[@]}"; then
-        rm -rf "$release"
-        fail "pip could not install swarmpy; its message is above. A daemon that was running still is."
-    fi
+    [ -n "$python" ] || fetch_python
+    say "Installing swarmpy in $release"
+    "${python:-$release/python/bin/python3}" -I -m venv "$release" || refuse "Python could not make $release; its message is above."
+    constraints <"$pins/requirements.lock" >"$release/constraints.txt"
+    use_ca_store
+    pip_install "${requirements[@]}" || refuse "pip could not install swarmpy; its message is above."
     keep_dns_providers
-    keep_spare_python
+    use_ca_store
     touch "$release/complete"
 }
+
+# The release's copy is for `swarmpy node upgrade`. A mirror's URL may have a password.
+remember_python_source() { (umask 077 && printf '%s\n' "$python_source" | tee "$PYTHON_SOURCE" >"$release/python-source"); }
 
 # The release before this one stays, for going back without a download.
 activate_release() {
@@ -356,22 +352,37 @@ check_machine() {
     source=$1
     check_source
     check_system
-    choose_python
     check_privileges
+    check_engine
+    choose_python
 }
 
-# Sets $release, and changes nothing that runs. `swarmpy node upgrade` calls it too, after check_machine.
+clean_up() {
+    rm -rf "$work" ${unfinished:+"$unfinished"}
+    rmdir "$RELEASES" "${RELEASES%/*}" 2>/dev/null || true
+    rm -f /run/swarmpy-install.lock
+}
+
+# Sets $release. If the script ends before prepare_machine, a new release is removed again.
 prepare_release() {
     exec 9>/run/swarmpy-install.lock
     flock --nonblock 9 || refuse "another install.sh is running."
     work=$(mktemp -d)
-    trap 'rm -rf "$work" /run/swarmpy-install.lock' EXIT
-    install_packages 9>&-
-    install_buildx 9>&-
-    keep_extra_modules 9>&-
+    unfinished=
+    trap clean_up EXIT
+    install_packages missing_for_fetching 9>&-
     stage_source
     release=$RELEASES/$(source_digest)
     build_release
+}
+
+# Changes nothing that runs. `swarmpy node upgrade` calls it too, after check_machine and prepare_release.
+prepare_machine() {
+    unfinished=
+    remember_python_source
+    install_packages missing_packages 9>&-
+    install_buildx 9>&-
+    keep_extra_modules 9>&-
 }
 
 main() {
@@ -385,8 +396,9 @@ main() {
     esac
     [ $# -le 1 ] || refuse "name one checkout, wheel or git URL. See $0 --help."
     check_machine "${1:-$(cd "$(dirname "$0")/.." && pwd)}"
-    check_upgrade
     prepare_release
+    check_upgrade
+    prepare_machine
     activate_release
 }
 

@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.conventions import ROOT
-from tests.pythons import WITHOUT_PURE_LAYERS
 from tests.release_inputs import Tree
 
 
@@ -56,6 +55,10 @@ def _faults(*options: str) -> Step:
     return Step((*PYTHON, "tests.faults", "--rounds", "1", *options), ("tests/faults/__main__.py",))
 
 
+WITHOUT_PURE_LAYERS = "TESTFLAGS=" + " ".join(
+    f"--ignore=tests/{name}" for name in ("gotemplate", "model", "state", "plan")
+)
+"""These layers do not depend on the system."""
 STEPS = {
     "seeds": Step((*PYTHON, "tests.sim.campaign", "--seeds", "10..309"), ("tests/sim/campaign.py",)),
     "upgrade": _pytest(
@@ -72,7 +75,6 @@ STEPS = {
     "faults-all": _faults(),
     "test-full": Step((*MAKE, "test-full", f"TESTFLAGS={RESUME}"), ("*",), checks_documentation=True),
     "test-engines": Step((*MAKE, "test-engines", f"TESTFLAGS={RESUME}"), (*SUITE, "tests/engines.py")),
-    "pythons": Step((*PYTHON, "tests.pythons"), (*SUITE, "tests/pythons.py")),
     "debian13": Step((*PYTHON, "tests.debian_root", "trixie", "test", WITHOUT_PURE_LAYERS), SUITE),
     "keepalived": Step(
         (*PYTHON, "tests.features.addresses.newer_keepalived"), ("tests/features/addresses/*keepalived.py",)

@@ -20,6 +20,11 @@ if [ "$2" = venv ]; then
     mkdir -p .venv/bin
     for name in python swarmpy ruff mypy lint-imports; do cp "$0" .venv/bin/$name; done
 fi""",
+    "python3": f"""{LOG}
+case "$*" in
+*"(3, 15)"*) exit 1 ;;
+*private_python.py*) mkdir -p .venv/python/bin && cp "${{0%3}}" .venv/python/bin/python3 ;;
+esac""",
 }
 
 
@@ -116,8 +121,17 @@ def test_nothing_is_installed_twice(make):
 def test_lint_does_not_install_python_with_sudo(make):
     status, output = make("lint", python="absent")
     assert status != 0
-    assert "no Python 3.11 or newer" in output
+    assert "PYTHON=absent is not a Python 3.15" in output
     assert "sudo" not in output
+
+
+def test_a_machine_with_an_older_python_fetches_one_once(make):
+    status, output = make("lint", python="")
+    assert status == 0, output
+    assert "Python 3.15, from conda-forge" in announcement(output)
+    assert "private_python.py install --channel conda-forge .venv/python" in output
+    assert "sudo" not in output
+    assert "private_python.py" not in make("lint", python="")[1]
 
 
 @pytest.mark.parametrize("target", ["lint", "test-quick", "demo"])

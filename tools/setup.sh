@@ -15,7 +15,8 @@
 #   qemu          only the system packages for `python -m tests.qemu`
 #   debootstrap   only that
 #
-# The first three never use sudo. Their only system package is Python, if it is missing and root runs them.
+# The first three never use sudo. Where there is no Python 3.15, the distribution's Python fetches one into .venv. For
+# that, root installs python3-venv if it is missing. PYTHON and PYTHON_CHANNEL work as in deploy/install.sh.
 #
 # What belongs here: installing. What does not: running anything of swarmpy.
 set -euo pipefail
@@ -269,7 +270,7 @@ install_or_fail() {
     wanted=$("$1" | sort -u | tr '\n' ' ')
     if [ -z "$wanted" ]; then return 0; fi
     if ! can_install; then
-        warn "the tests or benchmarks need these packages, and they cannot be installed here (not root, or no apt-get):"
+        warn "these packages are needed, and they cannot be installed here (not root, or no apt-get):"
         warn "  as root: apt-get install --no-install-recommends $wanted"
         exit 1
     fi
@@ -285,17 +286,13 @@ install_or_fail() {
 
 # ---------------------------------------------------------------- Python
 
-# 3.11 or newer, able to make a virtual environment with pip inside, and built with the calls of Linux that the
-# daemon needs: conda's are not.
 suitable() {
     "$1" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 15))' >/dev/null 2>&1
 }
 
-# The distribution's own comes first: it is what users have, and often faster than one that was built at home,
-# which few people build with profiles.
 find_python() {
     local name
-    for name in ${PYTHON:-} python3.15 python3; do
+    for name in ${PYTHON:-python3.15 python3}; do
         if has "$name" && suitable "$name"; then
             command -v "$name"
             return 0
@@ -304,23 +301,59 @@ find_python() {
     return 1
 }
 
+# Prints a Python that can run deploy/private_python.py.
+find_older_python() {
+    local name
+    for name in /usr/bin/python3 python3; do
+        if "$name" -c 'import sys, ensurepip; sys.exit(sys.version_info < (3, 10))' >/dev/null 2>&1; then
+            command -v "$name"
+            return 0
+        fi
+    done
+    return 1
+}
+
+missing_for_fetching() {
+    find_older_python >/dev/null || echo python3-venv
+    [ -e /etc/ssl/certs/ca-certificates.crt ] || echo ca-certificates
+}
+
 may_install_python() {
     { wants lab || [ "$(id -u)" = 0 ]; } && has apt-get
 }
 
-need_python() {
-    if find_python >/dev/null; then return 0; fi
-    if may_install_python && can_install; then
-        say "installing Python with its venv module"
-        apt_install python3 python3-venv || true
-        find_python >/dev/null || apt_install python3.11 python3.11-venv || true
-    fi
-    if ! find_python >/dev/null; then
-        warn "no Python 3.11 or newer with the venv module was found (conda's will not do), and none was installed."
-        warn "  on Debian or Ubuntu: apt-get install python3 python3-venv (or python3.11 python3.11-venv);"
-        warn "  or name one yourself: add PYTHON=/path/to/python3.12 to the make command"
+# The one that deploy/install.sh brings.
+fetch_python() {
+    local older
+    if ! older=$(find_older_python); then
+        warn "there is no Python 3.15, and no Python 3.10 or newer with the venv module that could fetch it."
+        warn "  on Debian or Ubuntu: apt-get install python3-venv;"
+        warn "  or name one yourself: add PYTHON=/path/to/python3.15 to the make command"
         exit 1
     fi
+    say "fetching Python 3.15"
+    "$older" deploy/private_python.py install --channel "${PYTHON_CHANNEL:-conda-forge}" .venv/python
+}
+
+venv_works() {
+    { [ ! -e .venv/setup-stamp ] || [ "$(head -n 2 .venv/setup-stamp)" = "$(belongs)" ]; } &&
+        suitable .venv/bin/python && .venv/bin/python -m pip --version >/dev/null 2>&1
+}
+
+make_venv() {
+    local python
+    if python=$(find_python) && [[ $python != "$PWD"/.venv/* ]]; then
+        rm -rf .venv
+    elif [ -n "${PYTHON:-}" ]; then
+        warn "PYTHON=$PYTHON is not a Python 3.15 or newer with the venv module, outside .venv. Name one, or leave it out."
+        exit 1
+    else
+        rm -rf .venv
+        fetch_python
+        python=$PWD/.venv/python/bin/python3
+    fi
+    say "making .venv with $python"
+    "$python" -m venv .venv
 }
 
 # An environment works in the folder and with the Python that it was made for: a new release of the distribution
@@ -342,16 +375,9 @@ has_venv() {
 
 install_python() {
     if has_venv; then return 0; fi
-    if { [ -e .venv/setup-stamp ] && [ "$(head -n 2 .venv/setup-stamp)" != "$(belongs)" ]; } ||
-        ! .venv/bin/python -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null ||
-        ! .venv/bin/python -m pip --version >/dev/null 2>&1; then
-        need_python
-        say "making .venv with $(find_python)"
-        rm -rf .venv
-        "$(find_python)" -m venv .venv
-    fi
+    venv_works || make_venv
     say "installing the locked Python packages (about 15 seconds on a good connection)"
-    # -qq: errors only. Debian's pip warns of the way in which pysyncobj is installed, which this project cannot change.
+    # -qq: errors only. pip warns of the way in which pysyncobj is installed, which this project cannot change.
     .venv/bin/python -m pip install -qq --disable-pip-version-check --no-input \
         --require-hashes -r requirements.lock
     .venv/bin/python -m pip install -qq --disable-pip-version-check --no-input --no-deps -e .
@@ -460,7 +486,8 @@ plan_packages() {
     wanted=$(required_packages | sort -u | xargs)
     if [ -n "$wanted" ]; then plan "$how: $wanted" "install_or_fail required_packages"; fi
     if wants python && ! has_venv && ! find_python >/dev/null && may_install_python; then
-        plan "$how: python3 python3-venv" need_python
+        wanted=$(missing_for_fetching | xargs)
+        if [ -n "$wanted" ]; then plan "$how: $wanted" "install_or_fail missing_for_fetching"; fi
     fi
 }
 
@@ -469,6 +496,9 @@ venv_lacks() { ! has_venv || [ ! -e ".venv/$1" ]; }
 
 plan_venv() {
     local name
+    if ! has_venv && ! venv_works && ! find_python >/dev/null && [ -z "${PYTHON:-}" ]; then
+        plan "in .venv: Python 3.15, from ${PYTHON_CHANNEL:-conda-forge}" true
+    fi
     if ! has_venv; then plan "in .venv: swarmpy and the packages of requirements.lock" install_python; fi
     for name in docs dist bench; do
         if wants "$name" && ! has_locked "$name"; then

@@ -79,8 +79,6 @@ class Observed:
     """Whether swarmpy.service is active without swarmpy-shutdown.service."""
     needs_reboot: bool = False
     outdated: Sequence[Outdated] = ()
-    uses_spare_python: bool = False
-    """Whether this runs on the copy of the interpreter that install.sh keeps."""
 
     @property
     def node(self) -> Json:
@@ -166,9 +164,6 @@ def _updates(seen: Observed) -> Iterator[Finding]:
         more = f" and {len(files) - 1} more" if len(files) > 1 else ""
         message = f"{name} still runs files that an update has replaced: {min(files)}{more}"
         yield Finding("updates", "warning", message, fixes.get(name, restart))
-    if seen.uses_spare_python:
-        message = "the Python that swarmpy was installed with is gone, and its copy gets no security updates"
-        yield Finding("updates", "warning", message, "Run deploy/install.sh again. It stops no container.")
 
 
 def _engine(seen: Observed) -> Iterator[Finding]:

@@ -24,13 +24,13 @@ _WHEEL = "Wheel-Version: 1.0\nGenerator: swarmpy\nRoot-Is-Purelib: true\nTag: py
 _COPIED_METADATA = ("METADATA", "entry_points.txt", "licenses/LICENSE")
 
 
-def installer() -> bytes:
-    """Return deploy/install.sh, which ships in the package. Raises InstallError."""
+def host_file(name: str) -> bytes:
+    """Return the installer or a lock file, which ship in the package. Raises InstallError."""
     try:
-        return (_PACKAGE / "host/install.sh").read_bytes()
+        return (_PACKAGE / "host" / name).read_bytes()
     except FileNotFoundError:
         raise InstallError(
-            f"{_PACKAGE} lacks host/install.sh; reinstall swarmpy from a complete checkout or its wheel"
+            f"{_PACKAGE} lacks host/{name}; reinstall swarmpy from a complete checkout or its wheel"
         ) from None
 
 

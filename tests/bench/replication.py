@@ -23,7 +23,7 @@ from tests.report import Report, add_write_option
 PLAIN = "plain volume"
 ON_FILE = "DRBD by hand, on a file"
 ON_DISK = "DRBD by hand, on a disk"
-DIRECTORIES = {PLAIN: "/opt/plain", ON_FILE: "/opt/file", ON_DISK: "/opt/disk", OURS: "/opt/ours"}
+DIRECTORIES = {PLAIN: "/media/plain", ON_FILE: "/media/file", ON_DISK: "/media/disk", OURS: "/media/ours"}
 FDATASYNC = """
 import os, sys, time
 file = os.open(sys.argv[1] + "/sync", os.O_RDWR | os.O_CREAT)
@@ -118,7 +118,7 @@ def with_server(directory: str, command: str) -> str:
 
 def measure_speed(node: Node, seconds: int, rounds: int) -> Samples:
     samples = Samples()
-    template = "/opt/template"
+    template = "/media/template"
     node.run(f"install -d -o postgres {template}")
     as_postgres(node, f"initdb -N {template}/db; " + with_server(template, "pgbench -h /dev/shm -iq -s 4"))
     for directory in DIRECTORIES.values():

@@ -10,7 +10,6 @@ import socket
 import subprocess
 import sys
 import tarfile
-import tomllib
 import zipfile
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -22,7 +21,8 @@ import pytest
 
 from swarmpy.host import wheel
 from swarmpy.lab import lab as labs
-from tests.cli.ssh.server import ROOT, Ssh, write_script
+from tests import lab_installs
+from tests.cli.ssh.server import Ssh, write_script
 from tests.e2e.cluster import Cluster, CommandResult, wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.ssh]
@@ -130,7 +130,7 @@ def two_nodes() -> Iterator[Cluster]:
 
 
 def make_bare(cluster: Cluster, ssh: Ssh, folder: Path) -> None:
-    """Take swarmpy off w1, and give it a private /opt and /usr/local/bin, and wheels of the dependencies."""
+    """Take swarmpy off w1, and give it a private /opt and /usr/local/bin, and the packages to install."""
     (ssh.folder / "w1/bin/swarmpy").unlink()
     cluster.kill("w1", "daemon")
     write_script(folder / "bin/systemctl", SYSTEMCTL)
@@ -138,15 +138,11 @@ def make_bare(cluster: Cluster, ssh: Ssh, folder: Path) -> None:
     write_script(folder / "bin/apt-get", "echo 'a lab node shares /usr with its host' >&2; false")
     shutil.copy(shutil.which("docker"), folder / "bin")
     (folder / "opt").mkdir()
-    pins = [line.split()[0] for line in (ROOT / "requirements.lock").read_text().splitlines() if "==" in line]
-    (folder / "pins").write_text("\n".join(pins))
-    dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-    options = ["--quiet", "--use-pep517", "--wheel-dir", folder / "wheels", "--constraint", folder / "pins"]
-    subprocess.run([sys.executable, "-m", "pip", "wheel", *options, *dependencies], check=True)
+    lab_installs.fetch(folder)
     config = f"[global]\nno-index = true\nfind-links = {folder}/wheels\n[install]\ncompile = false\n"
     (folder / "pip.conf").write_text(config)
     script = (
-        f"mount --bind {folder}/opt /opt; mount --bind {folder}/bin /usr/local/bin; mkdir -p /run/systemd/system; "
+        f"{lab_installs.mount_opt(folder / 'opt')}; mount --bind {folder}/bin /usr/local/bin; mkdir -p /run/systemd/system; "
         f"rm -f /etc/pip.conf; cp {folder}/pip.conf /etc/pip.conf"
     )
     cluster.exec_on("w1", "sh", "-ec", script)
@@ -189,8 +185,9 @@ def test_node_add_installs_and_joins(
     cluster.swarmpy("leave", "--force", node="w1")
 
     make_bare(cluster, ssh, tmp_path / "machine")
+    channel = f"--python-channel={tmp_path}/machine/conda"
     added, seen = run_installed(
-        site, "node", "add", "--label", "zone=a", "--availability", "pause", "ssh://w1"
+        site, "node", "add", channel, "--label", "zone=a", "--availability", "pause", "ssh://w1"
     )
     assert added.returncode == 0
     assert "w1: Installing swarmpy in /opt/swarmpy/releases/" in added.stdout

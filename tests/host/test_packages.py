@@ -21,7 +21,7 @@ def packages(tmp_path):
 
 def test_it_waits_for_another_apt_that_updates_the_lists(packages):
     packages.publish("restic")
-    script = f"{SOURCE}; missing_packages() {{ echo restic; }}; has() {{ :; }}; sleep() {{ read -r; }}; install_packages"
+    script = f"{SOURCE}; missing_packages() {{ echo restic; }}; has() {{ :; }}; sleep() {{ read -r; }}; install_packages missing_packages"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with (packages.lists / "lock").open("w") as lock:
         fcntl.lockf(lock, fcntl.LOCK_EX)

@@ -94,19 +94,13 @@ def test_a_bad_setting_is_refused_by_name(tmp_path: Path, name: str, value: str)
     [
         ('ID="rocky"\nID_LIKE="rhel"\nPRETTY_NAME="Rocky 9"', "", [], "Debian and Ubuntu, not Rocky 9"),
         ("ID=ubuntu", "uname() { echo 5.4.0-150-generic; }", [], "Linux 5.4.0-150-generic is too old"),
-        (
-            "ID=ubuntu\nVERSION_ID=22.04",
-            "suitable_python() { false; }",
-            [],
-            "apt-get install python3.11-venv",
-        ),
         ("ID=debian", "PYTHON=/bin/false", [], "PYTHON=/bin/false is not"),
-        (
-            "ID=pop\nID_LIKE='ubuntu debian'",
-            "suitable_python() { true; }; id() { echo 1000; }",
-            [],
-            "Run it with sudo",
-        ),
+        ("ID=debian", "PYTHON=/bin/true PYTHON_CHANNEL=/srv", [], "Choose one"),
+        ("ID=debian", "PYTHON=/bin/true RELEASES=/bin", [], "which an upgrade removes"),
+        ("ID=debian", "PYTHON_CHANNEL=packages", [], "a folder's absolute path"),
+        ("ID=debian", "echo PYTHON=/gone >$PYTHON_SOURCE", [], "PYTHON=/gone is not"),
+        ("ID=debian", "echo /srv >$PYTHON_SOURCE", [], "must hold PYTHON=PATH"),
+        ("ID=pop\nID_LIKE='ubuntu debian'", "id() { echo 1000; }", [], "Run it with sudo"),
         ("ID=debian", "", ["/usr"], "/usr is not a checkout"),
         ("ID=debian", "", ["/no/such.whl"], "there is no file"),
         ("ID=debian", "", ["swarmpy-2"], "neither a folder"),
@@ -116,11 +110,15 @@ def test_a_bad_setting_is_refused_by_name(tmp_path: Path, name: str, value: str)
 def test_install_sh_stops_before_changing_anything(tmp_path, os_release, before, arguments, message) -> None:
     (tmp_path / "os-release").write_text(os_release)
     # If a check wrongly passes, the script exits at the first step that would change the host.
-    script = f'source "{INSTALL}"; OS_RELEASE={tmp_path}/os-release; install_packages() {{ exit 99; }}\n{before}\nmain "$@"'
+    script = f"""source "{INSTALL}"; OS_RELEASE={tmp_path}/os-release PYTHON_SOURCE={tmp_path}/python-source
+        SYSTEMD={tmp_path}; id() {{ echo 0; }}; systemctl() {{ :; }}; prepare_release() {{ exit 99; }}
+        {before}
+        main "$@"
+    """
     done = subprocess.run(
         ["bash", "-c", script, "install.sh", *(arguments or [ROOT])],
         env={
-            key: value for key, value in os.environ.items() if key != "PYTHON"
+            key: value for key, value in os.environ.items() if not key.startswith("PYTHON")
         },  # `make PYTHON=...` exports it
         capture_output=True,
         text=True,
@@ -202,14 +200,11 @@ def test_buildx_is_installed_where_it_is_packaged(owner: str, simulation: str, i
     assert subprocess.check_output(["bash", "-c", script], text=True).split() == installed
 
 
-@pytest.mark.parametrize("python", ["3.11.2", "3.12.3", "3.13.5"])
-def test_the_installer_pins_each_package_to_one_version(python: str) -> None:
+def test_the_installer_pins_each_package_to_one_version() -> None:
     command = ["bash", "-c", f"source {INSTALL}; constraints <requirements.lock"]
     pins = map(Requirement, subprocess.check_output(command, cwd=ROOT, text=True).splitlines())
-    names = [
-        pin.name for pin in pins if not pin.marker or pin.marker.evaluate({"python_full_version": python})
-    ]
-    assert {"aiohttp", "soupsieve"} <= set(names)
+    names = [pin.name for pin in pins if not pin.marker or pin.marker.evaluate()]
+    assert {"aiohttp", "boto3", "dns-lexicon"} <= set(names)
     assert len(names) == len(set(names))
 
 
@@ -228,12 +223,12 @@ def test_an_upgrade_keeps_what_dns_providers_need(tmp_path: Path, modules, extra
     (tmp_path / "source").symlink_to(ROOT)
     python = tmp_path / "python"
     python.write_text(
-        '#!/bin/sh\ncase "$*" in "-m venv "*) install -D "$0" "$3/bin/python" ;;\n'
+        '#!/bin/sh\ncase "$*" in "-I -m venv "*) install -D "$0" "$4/bin/python"; mkdir "$4/lib" ;;\n'
         '*) echo "$*" >>asked; case "$*" in *"[oci]") exit 1 ;; esac ;; esac\n'
     )
     python.chmod(0o755)
     script = f"source {INSTALL}; RELEASES=. release=new work=. kind=checkout python=./python"
-    script += "; keep_spare_python() { :; }; build_release"
+    script += " pins=source; build_release"
     subprocess.run(["bash", "-c", script, "test"], cwd=tmp_path, check=True)
     asked = [word for word in (tmp_path / "asked").read_text().split() if word.startswith("dns-lexicon")]
     assert asked == [f"dns-lexicon[{extra}]" for extra in extras]

@@ -16,6 +16,8 @@ def test_it_holds_the_installer_and_the_lock_but_no_bytecode() -> None:
     with zipfile.ZipFile(io.BytesIO(wheel.build_wheel())) as archive:
         assert archive.read("swarmpy/host/install.sh") == (ROOT / "deploy/install.sh").read_bytes()
         assert archive.read("swarmpy/host/requirements.lock") == (ROOT / "requirements.lock").read_bytes()
+        assert archive.read("swarmpy/host/python.lock") == (ROOT / "deploy/python.lock").read_bytes()
+        assert archive.read("swarmpy/host/private-python") == (ROOT / "deploy/private_python.py").read_bytes()
         assert not [name for name in archive.namelist() if name.endswith(".pyc")]
 
 

@@ -38,7 +38,7 @@ CASES = (
 COPIED_PATHS = ("swarmpy", "tests", "deploy", "README.md", "LICENSE", "pyproject.toml", "requirements.lock")
 TIMEOUT_SCALE = 10
 """Timeout multiplier. Emulation is about ten times slower."""
-_COMPILED = ".cpython-311.pyc"
+_COMPILED = ".cpython-315.pyc"
 _DEADLINE = 5400.0
 _STARTED = time.monotonic()
 
@@ -139,7 +139,7 @@ def _install() -> None:
 def _files() -> Iterator[str]:
     """Yield the working-tree files that the VM needs.
 
-    Includes bytecode if the Python versions match, since compiling under emulation takes a minute.
+    Includes bytecode, since compiling under emulation takes a minute.
     """
     for name in COPIED_PATHS:
         path = image.ROOT / name

@@ -4,6 +4,7 @@ The manager starts with the last release. The worker has this version, and runs 
 on the host, so that a step may reboot a machine. The steps build on each other and raise AssertionError.
 """
 
+import re
 import shlex
 import subprocess
 import tempfile
@@ -37,6 +38,7 @@ NODES = "swarmpy node ls --format '{{.Hostname}} {{.SwarmpyVersion}} {{.Status}}
 MAINTAINED = [f"{name} {__version__} Ready Active" for name in ("m1", "w1")]
 REQUEST = f"curl -s -m 30 -o /dev/null -w '%{{http_code}}' http://{MANAGER_ADDRESS}:8080/"
 CONTAINERS = "docker ps -q | xargs docker inspect -f '{{.Id}} {{.State.StartedAt}}'"
+DAEMONS_PYTHON = "readlink /proc/$(systemctl show -P MainPID swarmpy)/exe"
 BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 IN_DB = "docker exec $(docker ps -q -f name=db)"
 NODE = f"swarmpy -H ssh://admin@{MANAGER_ADDRESS} node"
@@ -104,6 +106,8 @@ def upgrade(manager: Machine, worker: Machine) -> None:
     assert worker.follow(f"{NODE} upgrade {FLAGS}", deadline=1800) == 0, "the command failed"
     assert manager.run(NODES).splitlines() == MAINTAINED
     assert [vm.run(CONTAINERS) for vm in (manager, worker)] == before
+    for vm in (manager, worker):
+        assert re.fullmatch(r"/opt/swarmpy/releases/\w+/python/bin/python3\.15\n", vm.run(DAEMONS_PYTHON))
 
 
 def reboot_if_required(manager: Machine, worker: Machine) -> None:

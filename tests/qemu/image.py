@@ -6,21 +6,18 @@ digest of the build inputs. It is safe to delete; the next run rebuilds it in ab
 
 import hashlib
 import os
-import platform
 import shutil
 import subprocess
-import sys
 import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests import debian
+from tests import debian, offline
 from tests.qemu.errors import MachineError
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 RECIPE = Path(__file__).with_name("recipe.sh")
-LOCK = ROOT / "requirements.lock"
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +26,7 @@ class System:
 
     suite: str
     python: str
+    """The distribution's own, on which the last release runs."""
     kind: str
 
 
@@ -76,7 +74,7 @@ def ensure(tell: Callable[[str], None], system: System = DEBIAN_12) -> Image:
 
 def _digest(system: System) -> str:
     whole = hashlib.sha256()
-    for part in (RECIPE.read_bytes(), LOCK.read_bytes(), repr(system).encode()):
+    for part in (RECIPE.read_bytes(), offline.recipe(), repr(system).encode()):
         whole.update(hashlib.sha256(part).digest())
     return whole.hexdigest()[:16]
 
@@ -84,51 +82,24 @@ def _digest(system: System) -> str:
 def _build(system: System, wanted: Path, tell: Callable[[str], None]) -> None:
     if os.geteuid() != 0:
         raise MachineError("building the VM's disk needs root (debootstrap); run the same command with sudo")
-    if system.kind == "ready" and not platform.python_version().startswith(f"{system.python}."):
-        raise MachineError(
-            f"the disk needs packages for Python {system.python}; run the same command with that Python"
-        )
     try:
         mirror = debian.mirror()
     except debian.DownloadError as error:
         raise MachineError(str(error)) from None
     wanted.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="making-", dir=wanted.parent) as place:
-        wheels, new = Path(place) / "wheels", Path(place) / "new"
-        wheels.mkdir()
+        packages, new = Path(place) / "packages", Path(place) / "new"
         new.mkdir(mode=0o700)
-        tell("fetching the locked Python packages")
-        _fetch_wheels(system, wheels)
         # Private namespaces ensure that the recipe leaves no mounts or processes behind.
         alone = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--propagation", "private"]
-        words = ["sh", str(RECIPE), str(new), mirror, system.suite, str(wheels), system.kind]
-        _run([*alone, *words], "building the disk", shown=True)
+        words = ["sh", str(RECIPE), str(new), mirror, system.suite, str(packages), system.kind]
+        tell("fetching the pinned Python and the locked packages")
+        try:
+            offline.fill(packages, system.python)
+            subprocess.run([*alone, *words], check=True, stdin=subprocess.DEVNULL)
+        except subprocess.CalledProcessError as error:
+            raise MachineError(f"building the disk failed; see the output above. {error}") from None
         for older in wanted.parent.iterdir():
             if older != Path(place) and not older.name.startswith("making-"):
                 shutil.rmtree(older)
         new.rename(wanted)
-
-
-def _fetch_wheels(system: System, wheels: Path) -> None:
-    """Fill `wheels` with the locked packages for the system's Python."""
-    pip = [sys.executable, "-m", "pip", "--quiet", "--no-input", "--disable-pip-version-check"]
-    what = "fetching the Python packages"
-    build = [*pip, "wheel", "--use-pep517", "--wheel-dir", str(wheels)]
-    locked = ["--require-hashes", "-r", str(LOCK)]
-    if system.kind == "ready":
-        _run([*build, *locked], what)
-        return
-    download = [*pip, "download", "--use-pep517", "--python-version", system.python, "--no-deps"]
-    _run([*download, "--dest", str(wheels), *locked], what)
-    # The packages without a wheel are pure Python, so what is built here fits. setuptools builds swarmpy in the VM.
-    _run([*build, "--no-deps", "setuptools", *map(str, wheels.glob("*.tar.gz"))], what)
-
-
-def _run(command: list[str], what: str, *, shown: bool = False) -> None:
-    output = None if shown else subprocess.PIPE
-    done = subprocess.run(
-        command, check=False, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT, text=True
-    )
-    if done.returncode:
-        words = "see the output above" if shown else (done.stdout or "").strip()[-2000:]
-        raise MachineError(f"{what} failed (exit status {done.returncode}): {words}")

@@ -16,7 +16,7 @@ SETUP = f"""set -e
 mkdir -p /var/log/journal /etc/systemd/system.conf.d /srv/data
 journalctl --flush
 printf '[Manager]\\nDefaultTimeoutStopSec={SYSTEMD_TIMEOUT}\\n' >/etc/systemd/system.conf.d/short.conf
-echo {PROJECT_DIR} >/opt/venv/lib/python3.11/site-packages/project.pth
+echo {PROJECT_DIR} >/opt/venv/lib/python3.15/site-packages/project.pth
 systemctl enable --now containerd.service docker.socket docker.service
 {PYTHON} -m swarmpy install
 {PYTHON} -c 'import sys; from swarmpy.lab import images, preflight

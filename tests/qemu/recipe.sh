@@ -2,12 +2,12 @@
 # Builds the Debian disk for `python -m tests.qemu`: kernel, systemd, Docker, and Python with the locked
 # packages. image.py runs it as root in private mount and PID namespaces, so that it leaves nothing behind.
 #
-#   recipe.sh FOLDER MIRROR SUITE WHEELS KIND     writes disk, kernel, initrd, key and key.pub to FOLDER
+#   recipe.sh FOLDER MIRROR SUITE PACKAGES KIND   writes disk, kernel, initrd, key and key.pub to FOLDER
 #
 # KIND is `ready` or `bare`. A bare disk has neither Docker nor the Python packages. The VM has no way to the
-# internet, so what the installer needs is in apt's cache and in a folder that pip is configured to use.
+# internet, so what the installer needs is in apt's cache and in the folder PACKAGES, from tests/offline.py.
 set -eu
-folder=$1 mirror=$2 suite=$3 wheels=$4 kind=$5
+folder=$1 mirror=$2 suite=$3 offline=$4 kind=$5
 root="$folder/root"
 say() { echo "image: $*"; }
 
@@ -15,7 +15,7 @@ say "fetching Debian $suite"
 packages=systemd-sysv,udev,dbus,openssh-server,linux-image-amd64,initramfs-tools,kmod,zstd
 packages=$packages,python3,iproute2,iputils-ping,procps,tcpdump,curl,busybox-static
 if [ "$kind" = ready ]; then
-    packages=$packages,docker.io,docker-registry,pebble,iptables,nftables,libnftables1,ipvsadm,python3-venv
+    packages=$packages,docker.io,docker-registry,pebble,iptables,nftables,libnftables1,ipvsadm,python3-venv,ca-certificates
 else
     packages=$packages,sudo,ca-certificates
 fi
@@ -63,20 +63,24 @@ echo 'MODULES=list' >"$root/etc/initramfs-tools/conf.d/machine"
 printf 'virtio_pci\nvirtio_blk\nvirtio_net\next4\n' >>"$root/etc/initramfs-tools/modules"
 in_root update-initramfs -u >/dev/null 2>&1
 
+cp -r "$offline/wheels" "$offline/conda" "$root/var/cache/"
+# Compiling all modules ahead of their use takes minutes under emulation.
+printf '[global]\nno-index = true\nfind-links = /var/cache/wheels\n[install]\ncompile = false\n' >"$root/etc/pip.conf"
 if [ "$kind" = bare ]; then
-    cp -r "$wheels" "$root/var/cache/wheels"
-    # Compiling all modules ahead of their use takes minutes under emulation.
-    printf '[global]\nno-index = true\nfind-links = /var/cache/wheels\n[install]\ncompile = false\n' >"$root/etc/pip.conf"
+    mkdir "$root/opt/swarmpy"
+    echo PYTHON_CHANNEL=/var/cache/conda >"$root/opt/swarmpy/python-source"
 else
     in_root systemctl disable --quiet docker.service docker.socket containerd.service docker-registry.service
-    say "installing the locked Python packages"
-    mkdir "$root/wheels"
-    cp "$wheels"/*.whl "$root/wheels/"
+    say "installing Python and the locked packages"
+    project=$(dirname "$0")/../..
+    cp "$project/deploy/private_python.py" "$project/deploy/python.lock" "$root/var/cache/conda/"
     # Their hashes were checked when they were fetched.
-    in_root sh -c 'python3 -m venv /opt/venv && /opt/venv/bin/python -m pip install --quiet --no-index --no-deps \
-        --disable-pip-version-check /wheels/*.whl' >"$folder/pip.log" 2>&1 ||
-        { tail -n 20 "$folder/pip.log"; exit 1; }
-    rm -rf "$root/wheels" "$root"/var/cache/apt/archives/*.deb "$root"/var/lib/apt/lists/*
+    sed -nE 's/^([a-z0-9._-]+==[^\\]+).*/\1/p' "$project/requirements.lock" >"$root/var/cache/wheels/pins"
+    in_root sh -ec 'python3 /var/cache/conda/private_python.py install --channel /var/cache/conda /opt/python
+        /opt/python/bin/python3 -m venv /opt/venv
+        /opt/venv/bin/python -m pip install --compile --disable-pip-version-check -r /var/cache/wheels/pins' \
+        >"$folder/pip.log" 2>&1 || { tail -n 20 "$folder/pip.log"; exit 1; }
+    rm -rf "$root"/var/cache/wheels "$root"/var/cache/conda "$root"/var/cache/apt/archives/*.deb "$root"/var/lib/apt/lists/*
 fi
 umount "$root/proc"
 

@@ -16,7 +16,6 @@ def test_image_build_failure_is_reported(
     """The programs are installed, but there is no cached disk and no mirror to build one from."""
     monkeypatch.setattr(machine, "_NEEDED", ())
     monkeypatch.setattr(debian, "SOURCES", tmp_path)
-    monkeypatch.setattr(image.platform, "python_version", lambda: "3.11.2")
     monkeypatch.setattr(image.os, "geteuid", lambda: 0)
     monkeypatch.setenv("SWARMPY_QEMU_CACHE", str(tmp_path / "none"))
     assert command.main([]) == 2

@@ -273,10 +273,10 @@ class Cluster:
         """Keep snapshots in a directory of the host, which every node mounts until its next boot."""
         repository = self.directory / "repository"
         repository.mkdir()
-        mount = f"mkdir /opt/r && mount -t hostfs none /opt/r -o {repository}"
+        mount = f"mkdir /media/r && mount -t hostfs none /media/r -o {repository}"
         on_each(self.nodes, lambda node: node.run(mount))
         manager.run("echo secret >/run/password")
-        manager.run("swarmpy snapshot configure --repo /opt/r/r --password-file /run/password", 300)
+        manager.run("swarmpy snapshot configure --repo /media/r/r --password-file /run/password", 300)
 
     def wait_ready(self) -> None:
         def all_ready() -> bool:

@@ -8,7 +8,7 @@ mount -t sysfs sysfs /sys
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
 mkdir -p /dev/shm /dev/pts
 mount -t devpts devpts /dev/pts
-for directory in /run /opt /dev/shm /usr/local/sbin; do mount -t tmpfs -o mode=755 tmpfs $directory; done
+for directory in /run /media /dev/shm /usr/local/sbin; do mount -t tmpfs -o mode=755 tmpfs $directory; done
 chmod 1777 /dev/shm
 mkdir -p /run/lock /run/tmp /run/out /run/etc/upper /run/etc/work /run/uml/lib
 mount -t hostfs none /run/out -o "$OUT"

@@ -6,21 +6,19 @@ The cache is keyed by the recipe and the locked Python packages. It is safe to d
 import hashlib
 import shutil
 import subprocess
-import sys
 import tempfile
 from pathlib import Path
 
-from tests import debian
+from tests import debian, offline
 
 ROOT = Path(__file__).resolve().parents[2]
 RECIPE = Path(__file__).with_name("box.sh")
-LOCK = ROOT / "requirements.lock"
 CACHE = Path.home() / ".cache" / "swarmpy-vagrant"
 
 
 def ensure() -> Path:
     """Return the directory with debian.box and its kernels. Raises DownloadError or CalledProcessError."""
-    directory = CACHE / hashlib.sha256(RECIPE.read_bytes() + LOCK.read_bytes()).hexdigest()[:16]
+    directory = CACHE / hashlib.sha256(RECIPE.read_bytes() + offline.recipe()).hexdigest()[:16]
     if directory.is_dir():
         return directory
     shutil.rmtree(CACHE, ignore_errors=True)
@@ -30,22 +28,15 @@ def ensure() -> Path:
         built = scratch / "box"
         built.mkdir()
         print("box: downloading Python packages and Debian 11's kernel", flush=True)
-        wheels = _wheels(scratch / "wheels")
+        packages = scratch / "packages"
+        offline.fill(packages, "3.11")
         with debian.suite("bullseye") as bullseye:
             kernel = bullseye.download(bullseye.dependency("linux-image-amd64"), scratch)
         isolated = ["unshare", "--mount", "--pid", "--fork", "--kill-child"]
         subprocess.run(
-            [*isolated, "sh", RECIPE, built, debian.mirror(), wheels, kernel, _public_key()], check=True
+            [*isolated, "sh", RECIPE, built, debian.mirror(), packages, kernel, _public_key()], check=True
         )
         built.rename(directory)
-    return directory
-
-
-def _wheels(directory: Path) -> Path:
-    """Build wheels of the locked packages and of swarmpy's build dependencies."""
-    pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--use-pep517", "--wheel-dir", directory]
-    subprocess.run([*pip, "--require-hashes", "-r", LOCK], check=True)
-    subprocess.run([*pip, "setuptools"], check=True)
     return directory
 
 

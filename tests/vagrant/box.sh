@@ -1,12 +1,12 @@
 #!/bin/sh
 # Builds a Vagrant box for libvirt from Debian packages. box.py runs it as root in its own mount and PID namespace.
 #
-#   box.sh FOLDER MIRROR WHEELS OLD_KERNEL_DEB SSH_PUBLIC_KEY
+#   box.sh FOLDER MIRROR PACKAGES OLD_KERNEL_DEB SSH_PUBLIC_KEY
 #
 # Like a public box, it has neither Docker nor Python's venv module. The test's machines have no way to the
-# internet, so what provisioning installs is in apt's cache and in a folder that pip is configured to use.
+# internet, so what provisioning installs is in apt's cache and in the folder PACKAGES, from tests/offline.py.
 set -eu
-folder=$1 mirror=$2 wheels=$3 old_kernel=$4 public_key=$5
+folder=$1 mirror=$2 offline=$3 old_kernel=$4 public_key=$5
 root="$folder/root"
 say() { echo "box: $*"; }
 in_root() { env -i LC_ALL=C HOME=/root PATH=/usr/sbin:/usr/bin:/sbin:/bin chroot "$root" "$@"; }
@@ -34,10 +34,12 @@ cp "$root"/boot/initrd.img-5.10.* "$folder/initrd-5.10"
 say "filling the package caches"
 in_root apt-get clean
 quietly in_root apt-get install -y --no-install-recommends --download-only \
-    docker.io apparmor iptables libnftables1 rsync drbd-utils e2fsprogs restic rclone haproxy git python3.11-venv \
+    docker.io apparmor iptables libnftables1 rsync drbd-utils e2fsprogs restic rclone haproxy git python3-venv \
     busybox-static curl keepalived
 echo 'Acquire::Retries "0";' >"$root/etc/apt/apt.conf.d/box"
-cp -r "$wheels" "$root/var/cache/wheels"
+cp -r "$offline/wheels" "$offline/conda" "$root/var/cache/"
+mkdir "$root/opt/swarmpy"
+echo PYTHON_CHANNEL=/var/cache/conda >"$root/opt/swarmpy/python-source"
 # Compiling all modules ahead of their use takes minutes under emulation.
 printf '[global]\nno-index = true\nfind-links = /var/cache/wheels\n[install]\ncompile = false\n' >"$root/etc/pip.conf"
 

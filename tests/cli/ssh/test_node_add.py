@@ -22,6 +22,9 @@ from tests.cli.fake_swarm_daemon import FakeDaemon
         (["--advertise-addr", "192.0.2.1:2377", "ssh://a.invalid", "ssh://b.invalid"], "several machines"),
         (["--data-path-addr", "2001:db8::1", "ssh://a.invalid", "ssh://b.invalid"], "several machines"),
         (["--role", "boss", "ssh://a.invalid"], "boss"),
+        (["--python", "python3", "ssh://a.invalid"], "absolute path"),
+        (["--python-channel", "packages", "ssh://a.invalid"], "absolute path"),
+        (["--python", "/bin/python3", "--python-channel", "/srv", "ssh://a.invalid"], "choose one"),
     ],
 )
 def test_bad_arguments_stop_before_any_connection(

@@ -2,16 +2,15 @@
 
 import shutil
 import signal
-import subprocess
 import sys
 import threading
-import tomllib
 from pathlib import Path
 
 from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
 from swarmpy.lab.errors import LabError
-from tests.cli.ssh.server import ROOT, Ssh, write_script
+from tests import lab_installs
+from tests.cli.ssh.server import Ssh, write_script
 from tests.e2e.cluster import Cluster, wait_until
 
 SYSTEMCTL = """
@@ -40,7 +39,7 @@ class Machines:
         self.events: list[str] = []
         self._stop = threading.Event()
         if release:  # only an upgrade needs them
-            self._build_wheels()
+            lab_installs.fetch(folder)
         program = f"{' '.join(release)} {sys.executable} -m swarmpy"
         for node in cluster.lab.members:
             own, etc = folder / node.name, cluster.lab.node_dir(node) / "etc"
@@ -50,6 +49,8 @@ class Machines:
             write_script(own / "bin/apt-get", "echo 'a lab node shares /usr with its host' >&2; false")
             shutil.copy(shutil.which("docker"), own / "bin")
             (own / "opt").mkdir()
+            if release:
+                (own / "opt/python-source").write_text(f"PYTHON_CHANNEL={folder}/conda\n")
             (etc / "pip.conf").unlink(missing_ok=True)
             (etc / "pip.conf").write_text(
                 f"[global]\nno-index = true\nfind-links = {folder}/wheels\n[install]\ncompile = false\n"
@@ -67,19 +68,12 @@ class Machines:
     def is_idle(self) -> bool:
         return not any(self.folder.glob("*/reboot"))
 
-    def _build_wheels(self) -> None:
-        lines = (ROOT / "requirements.lock").read_text().splitlines()
-        (self.folder / "pins").write_text("\n".join(line.split()[0] for line in lines if "==" in line))
-        wanted = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-        options = ["-q", "--use-pep517", "-w", self.folder / "wheels", "-c", self.folder / "pins"]
-        subprocess.run([sys.executable, "-m", "pip", "wheel", *options, *wanted], check=True)
-
     def unit(self, node) -> Path:
         return self.cluster.lab.node_dir(node) / "etc/systemd/system/swarmpy.service"
 
     def _mount(self, node) -> None:
         own = self.folder / node.name
-        script = f"mount --bind {own}/opt /opt; mount --bind {own}/bin /usr/local/bin; mkdir -p /run/systemd/system"
+        script = f"{lab_installs.mount_opt(own / 'opt')}; mount --bind {own}/bin /usr/local/bin; mkdir -p /run/systemd/system"
         labs.run_on_node(self.cluster.lab, node.name, ["sh", "-ec", script]).check_returncode()
         self.ssh.add_host(node.address, enter=labs.node_command(self.cluster.lab, node, []), setup="")
 

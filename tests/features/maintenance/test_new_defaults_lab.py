@@ -101,7 +101,7 @@ def test_an_older_cluster_is_refused_and_upgraded_all_at_once(machines):
     for code, output in (node(cluster, "upgrade", "--all"), install(cluster, "m1"), install(cluster, "w1")):
         assert (code, "runs 0.2.0" in output, "--dispatcher-heartbeat 1h" in output) == (1, True, True)
     assert len(advice(node(cluster, "upgrade", "--all")[1])) == len(SETTINGS)
-    assert not any(machines.folder.glob("*/opt/*"))
+    assert not any(machines.folder.glob("*/opt/releases"))
 
     cluster.swarmpy("swarm", "update", "--memory-guard", "off")
     Cluster(cluster.lab, machines.release).swarmpy("swarm", "update", "--dispatcher-heartbeat", "1h")

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 from swarmpy import __version__
+from swarmpy.cli.commands.node import python_source
 from swarmpy.cli.commands.node.handlers import add_labels, fetch_node
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
@@ -38,6 +39,7 @@ def add(parsed: ParsedArgs) -> int:
     """Add the machines one at a time, continuing after failures."""
     machines = _machines(parsed)
     _check_choices(parsed)
+    python_source.chosen(parsed)
     client = Client(parsed.host)
     manager = fetch_node(client, "self")
     version = manager["Description"].get("SwarmpyVersion")
@@ -99,10 +101,12 @@ def _add_machine(client: Client, parsed: ParsedArgs, machine: SshAddress, manage
             _warn_of_unapplied(parsed, node, machine.host, activate=activate)
         else:
             _require_route(shell, manager_address)
-            if info.get("ServerVersion") and info["Swarm"].get("SwarmpyVersion") == __version__:
+            choice = python_source.chosen(parsed)
+            is_current = info.get("ServerVersion") and info["Swarm"].get("SwarmpyVersion") == __version__
+            if is_current and not choice:
                 progress.step(f"swarmpy {__version__} is running already")
             else:
-                _install(shell, progress)
+                _install(shell, choice, progress)
             shell.run(["touch", PAUSE_MARKER] if activate else ["rm", "-f", PAUSE_MARKER])
             node_id = _join(client, shell, parsed, manager_address, progress, paused=activate)
         if labels:
@@ -171,6 +175,8 @@ def _warn_of_unapplied(parsed: ParsedArgs, node: Any, host: str, *, activate: bo
         current = node["Spec"][flag.capitalize()]
         if value and value.lower() != current:
             warn(f'Warning: {host} keeps the {flag} "{current}"; change it with `swarmpy node update`')
+    if python_source.chosen(parsed):
+        warn(f"Warning: {host} keeps its Python; change it with `swarmpy node upgrade`")
     version = node["Description"].get("SwarmpyVersion")
     if version and version != __version__:
         warn(f"Warning: {host} keeps swarmpy {version}; upgrade it with `swarmpy node upgrade`")
@@ -186,11 +192,13 @@ def _require_route(shell: RemoteShell, manager_address: str) -> None:
         )
 
 
-def _install(shell: RemoteShell, progress: _Progress) -> None:
+def _install(shell: RemoteShell, choice: str, progress: _Progress) -> None:
     progress.step(f"Uploading swarmpy {__version__}")
-    directory = shell.upload({"install.sh": wheel.installer(), wheel.WHEEL_NAME: wheel.build_wheel()})
+    directory = shell.upload(
+        {"install.sh": wheel.host_file("install.sh"), wheel.WHEEL_NAME: wheel.build_wheel()}
+    )
     command = ["bash", f"{directory}/install.sh", f"{directory}/{wheel.WHEEL_NAME}"]
-    _run_step(shell, "the installation", command, progress)
+    _run_step(shell, "the installation", [*python_source.environment(choice), *command], progress)
 
 
 def _join(

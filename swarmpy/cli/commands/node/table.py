@@ -1,6 +1,7 @@
 """Command definitions for `swarmpy node`."""
 
 from swarmpy.cli.commands.common_flags import FILTERS, FORMAT, INSPECT_FLAGS, PS_FLAGS, QUIET_IDS
+from swarmpy.cli.commands.node import python_source
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, LABELS, LIST, STRING, choice
 
@@ -37,6 +38,7 @@ GROUP = CommandGroup(
                     'Listen address (format: "<ip|interface>[:port]")',
                     default="0.0.0.0:2377",
                 ),
+                *python_source.FLAGS,
                 Flag(
                     "role",
                     choice("worker", "manager"),

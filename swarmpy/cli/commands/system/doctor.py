@@ -3,7 +3,6 @@
 import json
 import os
 import shutil
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 from datetime import UTC, datetime
@@ -156,7 +155,6 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
         clock_synchronized=probe.clock_synchronized(),
         needs_reboot=os.path.exists(REBOOT_REQUIRED),
         outdated=processes.outdated(socket_path(resolve_host(parsed.host)), UNIT.name) if status else (),
-        uses_spare_python=Path(sys.prefix).match("releases/*/spare"),
         lacks_shutdown_unit=probe.is_active(UNIT.name) and not probe.is_active(SHUTDOWN_UNIT.name),
     )
 

@@ -165,7 +165,7 @@ def _require_startable(machine: Machine) -> None:
     if result.status:
         cause = result.output.rpartition("\n")[2]
         raise order.Refusal(
-            f"swarmpy would not start on {machine.name} after a reboot: {cause}. If an upgrade has replaced "
+            f"swarmpy would not start on {machine.name} after a reboot: {cause}. If an upgrade has removed "
             "its Python, run deploy/install.sh there again"
         )
 

@@ -1,5 +1,6 @@
 """Command definitions for `swarmpy node upgrade` and `node reboot`."""
 
+from swarmpy.cli.commands.node import python_source
 from swarmpy.cli.parser.definitions import Command, Flag
 from swarmpy.cli.parser.values import BOOL, POSITIVE_DURATION, STRING
 
@@ -20,7 +21,7 @@ COMMANDS = (
         args=_ARGS,
         count=(0, -1),
         completes="node",
-        flags=_FLAGS,
+        flags=(*_FLAGS, *python_source.FLAGS),
         examples={"Upgrade the cluster": "swarmpy node upgrade --all --ssh-user admin"},
     ),
     Command(

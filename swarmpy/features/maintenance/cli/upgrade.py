@@ -7,12 +7,13 @@ from typing import NamedTuple
 
 from swarmpy import __version__
 from swarmpy.cli import upgrade_check
+from swarmpy.cli.commands.node import python_source
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
 from swarmpy.features.maintenance.cli.machine import Machine
 from swarmpy.features.maintenance.cli.rollout import Rollout, rollout
-from swarmpy.features.maintenance.plan import downtime, order
+from swarmpy.features.maintenance.plan import downtime, order, pins
 from swarmpy.features.maintenance.plan.cluster import Cluster, Node, version_key
 from swarmpy.host import wheel
 from swarmpy.host.changes import InstallError
@@ -31,8 +32,17 @@ source "$1"
 check_machine "$2"
 prepare_release
 "$release/bin/python" -P -c 'import swarmpy.daemon, swarmpy.cli.commands.system.install'
+prepare_machine
 echo "$release"
 """
+_REPORT_PINS = f"""
+cd "$(dirname "$(readlink {_COMMAND})")/.." && [ -e python-source ] || exit 1
+[ -z "$1" ] || [ "$1" = "$(cat python-source)" ] || echo {pins.OTHER_SOURCE}
+cd lib/python3*/site-packages/swarmpy/host || exit
+cat python.lock requirements.lock | sha256sum
+grep -E '/(python|openssl)-[0-9]' python.lock
+"""
+"""Describes the running release for `pins.from_report`. $1 is the source of Python that was asked for."""
 _REVERT = f"""
 tar -C / -xf {_SAVED} && rm -f {_PENDING} && systemctl daemon-reload && systemctl restart {UNIT.name}
 """
@@ -59,18 +69,19 @@ class _Release(NamedTuple):
 
 
 def upgrade(parsed: ParsedArgs) -> int:
-    """Upgrade the nodes that run an older version."""
+    """Upgrade the nodes that run an older version, or this one with other pins."""
+    choice = python_source.chosen(parsed)
     with rollout(parsed) as run:
         reader = Client(parsed.host, timeout=upgrade_check.TIMEOUT)
         if older := upgrade_check.older_nodes(reader.get):
             raise order.Refusal(upgrade_check.describe_older(older, upgrade_check.upgrade_notice(reader.get)))
         unfinished = _finish_earlier_run(run, run.connect(skip_absent=True))
         cluster = run.api.cluster()
-        nodes = _outdated(run, cluster, unfinished)
+        nodes = _outdated(run, cluster, unfinished, choice)
         if (nodes or unfinished) and not _confirm(run, cluster, nodes):
             return 0
         if nodes:
-            releases = _install(run, nodes)
+            releases = _install(run, list(nodes), choice)
             run.each(releases, partial(_switch, run, releases))
         echo(f"{', '.join(sorted(item.name for item in run.machines.values()))}: swarmpy {__version__}")
         if run.skipped:
@@ -110,7 +121,8 @@ def _switched_to(machine: Machine) -> _Release | None:
     return _Release(version, directory)
 
 
-def _outdated(run: Rollout, cluster: Cluster, unfinished: set[str]) -> list[Node]:
+def _outdated(run: Rollout, cluster: Cluster, unfinished: set[str], choice: str) -> dict[Node, str]:
+    """Return the nodes to take, in order, each with what will be done to it."""
     nodes = order.in_order(cluster.nodes[key] for key in run.machines.keys() - unfinished)
     for node in nodes:
         if version_key(node.version) > version_key(__version__):
@@ -119,13 +131,30 @@ def _outdated(run: Rollout, cluster: Cluster, unfinished: set[str]) -> list[Node
             continue
         if node.state != "ready" and run.machines[node.id].swarm().get("LocalNodeState") != "locked":
             raise order.Refusal(f"{node.name} is {node.state}. Repair it, or name the other nodes")
-    return [node for node in nodes if node.version != __version__ or node.state != "ready"]
+    steps = {node: _step(run.machines[node.id], node, choice) for node in nodes}
+    return {node: step for node, step in steps.items() if step}
 
 
-def _confirm(run: Rollout, cluster: Cluster, nodes: list[Node]) -> bool:
+def _step(machine: Machine, node: Node, choice: str) -> str:
+    if node.version != __version__ or node.state != "ready":
+        return f"upgrade from {node.version} to {__version__}"
+    report = machine.shell().run(["bash", "-c", _REPORT_PINS, "bash", choice])
+    if report.status:  # it was installed with pip
+        return f"install {__version__} with another source of Python" if choice else ""
+    try:
+        ours = pins.from_locks(wheel.host_file("python.lock"), wheel.host_file("requirements.lock"))
+    except InstallError as error:
+        raise CommandError(str(error)) from None
+    if reason := pins.difference(node.name, pins.from_report(report.output), ours):
+        return f"install {__version__} again, with {reason}"
+    return ""
+
+
+def _confirm(run: Rollout, cluster: Cluster, actions: dict[Node, str]) -> bool:
+    nodes = list(actions)
     steps, outages = [], []
     for number, node in enumerate(nodes, 1):
-        steps.append(f"{number}. {node.name}: upgrade from {node.version} to {__version__}")
+        steps.append(f"{number}. {node.name}: {actions[node]}")
         losses = () if node.too_old else downtime.losses(run.api.findings(node.id))
         steps += (f"   only if it does not come back: {text}" for text in losses)
         outages.append(order.quorum_outage(cluster, node, [item.id for item in nodes[: number - 1]]))
@@ -134,10 +163,10 @@ def _confirm(run: Rollout, cluster: Cluster, nodes: list[Node]) -> bool:
     return run.confirm(steps, list(filter(None, outages)))
 
 
-def _install(run: Rollout, nodes: list[Node]) -> dict[str, str]:
+def _install(run: Rollout, nodes: list[Node], choice: str) -> dict[str, str]:
     """Install the version beside the running one, and return its directory by node ID."""
     try:
-        files = {"install.sh": wheel.installer(), wheel.WHEEL_NAME: wheel.build_wheel()}
+        files = {"install.sh": wheel.host_file("install.sh"), wheel.WHEEL_NAME: wheel.build_wheel()}
     except InstallError as error:
         raise CommandError(str(error)) from None
 
@@ -147,7 +176,9 @@ def _install(run: Rollout, nodes: list[Node]) -> dict[str, str]:
         machine.say(f"Installing swarmpy {__version__}")
         directory = machine.shell().upload(files)
         words = ["bash", "-c", _PREPARE, "bash", *(f"{directory}/{name}" for name in files)]
-        output = machine.run_step(f"the installation on {node.name}", words)
+        output = machine.run_step(
+            f"the installation on {node.name}", [*python_source.environment(choice), *words]
+        )
         run.states[node.id] = "not started"
         return output.splitlines()[-1]
 
@@ -197,7 +228,7 @@ def _await_or_revert(run: Rollout, node: Node, version: str, seconds: float) -> 
 def _is_too_late_to_revert(run: Rollout, node: Node, version: str) -> bool:
     """Return whether the cluster would refuse the node's previous version."""
     with suppress(CommandError):
-        return node.too_old or run.api.poll().is_upgraded_to(version)
+        return node.too_old or (node.version != version and run.api.poll().is_upgraded_to(version))
     return False
 
 
