@@ -36,7 +36,7 @@ RESTIC_ID = re.compile(r"[0-9a-f]{64}")
 SCRATCH = "scratch"
 """The directory of the repositories that last for one test or restore."""
 _VOLUME_DIRECTORY = re.compile(r"volumes(/[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,254}){3}")
-_PART = re.compile(r"(\w+):(\w+):([0-9]{1,10}):([0-9]{1,19}):([^:]+):([01]):([^:]+)")
+_PART = re.compile(r"(\w+):(\w+):([0-9]{1,10}):([0-9]{1,19}):([^:]+):([01]):([^:]*):([^:]+)")
 
 
 def cluster_directory(cluster_id: str) -> str:
@@ -108,21 +108,22 @@ class Part(msgspec.Struct, frozen=True, kw_only=True, order=True):
     node_id: str
     in_use: bool
     """Whether it was a slot's current data."""
+    stack: str
     name: str
     """See `stored_name`."""
 
     @property
     def tag(self) -> str:
         """The tag, which has the fields in their order."""
-        numbers = f"{self.taken_at // SECOND}:{self.size}"
-        return f"has={self.snapshot_id}:{self.restic_id}:{numbers}:{self.node_id}:{self.in_use:d}:{self.name}"
+        stored = f"{self.snapshot_id}:{self.restic_id}:{self.taken_at // SECOND}:{self.size}"
+        return f"has={stored}:{self.node_id}:{self.in_use:d}:{self.stack}:{self.name}"
 
     @classmethod
     def parse(cls, value: str) -> Part | None:
         """Return the part in a tag's value, or None if it has another form."""
         if not (found := _PART.fullmatch(value)):
             return None
-        snapshot_id, restic_id, seconds, size, node_id, in_use, name = found.groups()
+        snapshot_id, restic_id, seconds, size, node_id, in_use, stack, name = found.groups()
         return cls(
             snapshot_id=snapshot_id,
             restic_id=restic_id,
@@ -130,6 +131,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True, order=True):
             size=int(size),
             node_id=node_id,
             in_use=in_use == "1",
+            stack=stack,
             name=name,
         )
 
@@ -210,6 +212,8 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
     """The CPU time (ns) that its node spent on it, if that may delay its next snapshot."""
     copy: int = 0
     """As in `VolumeRestore`. No stored manifest has it."""
+    stack: str | None = None
+    """The stack that owned it, whose deployers may restore it, or "" for none. None before 0.9.0."""
 
     @property
     def part(self) -> Part:
@@ -221,6 +225,7 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
             size=self.size,
             node_id=self.node_id,
             in_use=bool(self.users),
+            stack=self.stack or "",
             name=stored_name(self.name),
         )
 

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand
 from swarmpy.model.network.resolution import Resolution
-from swarmpy.model.objects import Service
+from swarmpy.model.objects import Service, User
 from swarmpy.plan.declaration import Admitted, CommandTable, Declaration
 from swarmpy.plan.explanation import Explanation
 from swarmpy.plan.problem_types import Problem, Source
@@ -37,8 +37,8 @@ class VolumeField:
 
     name: str
     plural: str
-    values: Callable[[int, ClusterState, bool], Mapping[tuple[str, str], object]]
-    """By volume name and node ID, given the wall-clock time (ns), the state and whether an admin asks."""
+    values: Callable[[int, ClusterState, User | None], Mapping[tuple[str, str], object]]
+    """By volume name and node ID, given the wall-clock time (ns), the state and any restricted user."""
 
 
 @dataclass(frozen=True, slots=True)

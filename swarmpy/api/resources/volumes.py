@@ -159,7 +159,7 @@ class VolumesApi:
         ]
         whole = await self._context.unfiltered_control().read_state()
         for field in self._context.rules().volume_fields:
-            values = field.values(self._context.clock.now(), whole, user is None)
+            values = field.values(self._context.clock.now(), whole, user)
             for item in chain(volumes, *(node["volumes"] for node in unreachable)):
                 item[field.name] = values.get((item["name"], item["node"]["id"]))
             for item, (node, _) in zip(unreachable, listing.unreachable, strict=True):

@@ -34,6 +34,7 @@ from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.data_rollback.plan import choice
 lazy from swarmpy.features.data_rollback.plan.choice import Choice, preceding
 lazy from swarmpy.features.snapshots.api.volume_restores import restic_errors
+lazy from swarmpy.features.snapshots.plan.owners import Access
 lazy from swarmpy.features.snapshots.port.restic import Restic
 lazy from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
 
@@ -90,6 +91,7 @@ class DataRollbackApi:
         if (user := restricted_user()) is not None:
             for restore in chosen.restores:
                 check_data(state, user, restore.name)
+            Access(state, user).check(manifests, chosen.restores)
         key = self._context.new_id()
         admit = partial(admit_step, self._context.rules())
         steps = rollback.plan(

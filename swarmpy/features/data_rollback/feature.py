@@ -33,7 +33,7 @@ class DataRollback(Feature):
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handler of `stack rollback --data`."""
-        return [DataRollbackApi(api, lambda: self._restic().in_cluster(api.control))]
+        return [DataRollbackApi(api, lambda: self._restic().in_cluster(api.unfiltered_control))]
 
 
 async def _drive(leader: LeaderContext, restic: Callable[[], Restic]) -> None:

@@ -85,6 +85,6 @@ class Snapshots(Feature):
         """Return the handlers for snapshots and restores."""
 
         def restic() -> Restic:
-            return self._restic().in_cluster(api.control)
+            return self._restic().in_cluster(api.unfiltered_control)
 
         return [SnapshotsApi(api, restic), RestoresApi(api, restic, self._blobs, self._files)]

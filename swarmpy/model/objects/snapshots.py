@@ -116,6 +116,10 @@ class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):
     """The bytes that its snapshots take on all nodes, in the built-in repository."""
     local: bool = False
     """Whether it is not stored yet, so that only the node's local copy has it."""
+    snapshot_id: str = ""
+    """The short ID of the snapshot that stored it. It is empty until a cluster of 0.9.0 has taken one."""
+    stack: str = ""
+    """As in `SavedVolume`, if `snapshot_id` is set."""
 
 
 SnapshotReason = Literal["request", "release", "replaced", "removed"]

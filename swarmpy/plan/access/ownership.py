@@ -119,13 +119,19 @@ class Owner:
         """
         if not self.owns_name(name):
             return False
-        if any(name == own or ("*" not in name and fnmatchcase(name, own)) for own, _ in self._own_volumes):
+        if self.mounts_volume(name):
             return True
         return not any(_overlap(name, other) for other, _ in self._other_volumes) and all(
             self._was_own(user.service, record.name)
             for record in self.state.volumes.rows.values()
             if _overlap(name, record.name)
             for user in (*record.users, *record.left_by)
+        )
+
+    def mounts_volume(self, name: str) -> bool:
+        """Return whether a service of the stack mounts the volume."""
+        return any(
+            name == own or ("*" not in name and fnmatchcase(name, own)) for own, _ in self._own_volumes
         )
 
     def only_others_mount(self, name: str) -> bool:

@@ -3,8 +3,15 @@
 import shlex
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan.choice import short_time
+from swarmpy.features.snapshots.plan.owners import stack_of_entry
+from swarmpy.model.objects import VolumeUser
+from swarmpy.model.snapshots import SavedVolume
+from swarmpy.plan.volumes.mounts import new_volume
+from swarmpy.state.changes import Delete, Put
+from tests.api.access.conftest import STACK
 from tests.api.access.snapshot_history import History, commands_in
 
 RESTORE = "snapshot", "restore", "--overwrite"
@@ -76,3 +83,97 @@ async def test_a_stack_is_offered_what_each_snapshot_stored_and_still_has(histor
         [{"shop_uploads": "two"}],
         [{"shop_data": "three"}, {"shop_uploads": "three"}],
     ]
+
+
+def forget_stacks(history):
+    """Make the manifests what 0.8.0 wrote."""
+    for key, manifest in history.manifests.items():
+        history.manifests[key] = replace(
+            manifest, volumes=tuple(replace(one, stack=None) for one in manifest.volumes)
+        )
+
+
+async def test_a_deployer_sees_the_number_and_size_of_its_own_volumes(history):
+    await history.deploy("bank", "data", text="many more bytes")
+    await history.take()
+    _, output = await history.team.run(
+        "swarmpy", history.team.ci, "snapshot", "ls", "--format={{.Volumes}} {{.Size}}"
+    )
+    assert output == "2 10B\n"
+
+
+@pytest.mark.parametrize("is_recorded", [True, False])
+@pytest.mark.parametrize("takes_the_name", [True, False])
+async def test_the_volumes_of_a_removed_stack_stay_with_admins(history, is_recorded, takes_the_name):
+    team = history.team
+    users = list(team.state.users)  # no such stack is admitted while shop has a deployer
+    history.change(*(Delete("user", one.id) for one in users))
+    await history.deploy("shop_prod", "data", text="secret")
+    keys = [await history.take(), *await history.remove("shop_prod"), await history.take()]
+    history.change(*map(Put, users))
+    if not is_recorded:
+        forget_stacks(history)
+    if takes_the_name:
+        await history.deploy("shop", "data", "uploads", "prod_data")
+    for at in ((), *(("--at", key) for key in keys)):
+        for flags in ((), ("--as", "shop_copy")):
+            refusal = await history.restore(team.ci, *RESTORE, *at, *flags, "shop_prod_data")
+            assert "Only an admin" in refusal
+    assert await history.restore(team.admin, *RESTORE, "--at", keys[1], "shop_prod_data") == {
+        "shop_prod_data": "secret"
+    }
+    _, listed = await team.ci.call("GET", "/swarmpy/v1/stacks/shop/snapshots")
+    assert "shop_prod" not in str(listed["snapshots"])
+    assert [one["name"] for one in listed["volumes"] if one["last_good_at"]] == ["shop_data", "shop_uploads"]
+
+
+@pytest.mark.parametrize("is_recorded", [True, False])
+async def test_a_stack_that_reuses_a_name_gets_only_the_history_of_the_volumes_that_it_has(
+    history, is_recorded
+):
+    team = history.team
+    data, uploads = await history.remove("shop")
+    if not is_recorded:
+        forget_stacks(history)
+    assert await history.restore(team.ci, *RESTORE, "--at", uploads, "shop_uploads") == {
+        "shop_uploads": "first"
+    }
+    await history.deploy("shop", "data", text="new")
+    assert await history.restore(team.ci, *RESTORE, "--at", data, "shop_data") == {"shop_data": "first"}
+    assert "Only an admin" in await history.restore(team.ci, *RESTORE, "--at", uploads, "shop_uploads")
+    assert "uploads" not in str(await team.ci.call("GET", "/swarmpy/v1/snapshots"))
+
+
+@pytest.mark.parametrize(
+    ("name", "service", "label", "stack"),
+    [
+        ("acme_data", "acme_db", None, "acme"),
+        ("acme_prod_data", "acme_db", "acme", "acme"),
+        ("acme_prod_data", "acme_prod_db", "acme_prod", "acme_prod"),
+        ("acme_prod_data", "acme_prod_db", "acme", ""),
+        ("acme_prod_data", "acme_prod_db", None, ""),
+        ("acme_prod_data", "", None, ""),
+        ("acme_data", "bank_db", "acme", ""),
+        ("/srv/acme_data", "", None, ""),
+    ],
+)
+async def test_an_older_snapshot_gives_a_volume_a_stack_only_beyond_doubt(team, name, service, label, stack):
+    entry = SavedVolume(name=name, node_id="n", node_name="n", restic_id="r", snapshot_id="s", taken_at=1)
+    users = (VolumeUser(service, 1),) if service else ()
+    entry = replace(entry, users=users, labels={STACK: label} if label else {})
+    assert stack_of_entry(team.state, entry) == stack
+
+
+@pytest.mark.parametrize("how", ["moved", "left behind"])
+async def test_only_the_copy_in_use_is_offered_its_last_snapshot(history, how):
+    team = history.team
+    await history.take()
+    old = team.state.volume_on("shop_data", history.node.id)
+    other = next(node for node in team.state.nodes if node.id != old.node_id)
+    new = replace(new_volume(team.state, old.name, other.id), users=old.users, earlier_nodes=(old.node_id,))
+    left = {"moved_to": other.id} if how == "moved" else {"left_by": old.users}
+    history.change(Put(new), Put(replace(old, users=(), used_until=team.state.at, **left)))
+    _, listed = await team.ci.call("GET", "/swarmpy/v1/snapshots")
+    commands = {one["node"]["id"]: one["command"] for one in listed["volumes"] if one["name"] == old.name}
+    assert commands[old.node_id] == ""
+    assert await history.restore(team.ci, *shlex.split(commands[other.id])[1:]) == {"shop_data": "first"}

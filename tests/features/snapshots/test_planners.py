@@ -14,6 +14,7 @@ from swarmpy.features.snapshots.plan import (
     verification,
     ways_back,
 )
+from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.features.snapshots.plan.problems import snapshot_problems
 from swarmpy.model.commands import ConfigureSnapshots, IsolateSnapshots, RecordSnapshot
 from swarmpy.model.errors import InvalidArgument
@@ -219,5 +220,7 @@ def test_no_command_restores_a_volume_from_a_snapshot_that_is_older_than_it():
     state = state.with_changes([Put(volume("new"))], state.version + 1, NOON + HOUR)
     runs = [Snapshot(id=f"s{hours}", restic_id="r", started_at=NOON + hours * HOUR) for hours in (0, 2)]
     before_0_9 = ResticSnapshot(id="r", time=0, host="", tags=("complete",))
-    found = ways_back.StackWays(state, "shop").of(runs, {run.id: before_0_9 for run in runs})
+    found = ways_back.StackWays(state, "shop", Access(state, None)).of(
+        runs, {run.id: before_0_9 for run in runs}
+    )
     assert [[text.split()[-1] for text in found[run.id]] for run in runs] == [["old"], ["new", "old"]]

@@ -2,11 +2,10 @@
 
 from collections.abc import Sequence
 
-from msgspec.structs import replace
-
 from swarmpy.features.snapshots.api.volume_restores import find_own_manifest, restic_errors
 from swarmpy.features.snapshots.plan import choice
 from swarmpy.features.snapshots.plan.choice import Wanted
+from swarmpy.features.snapshots.plan.owners import OTHERS_DATA, Access
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
 from swarmpy.model.commands import RestoreVolumes
@@ -23,7 +22,6 @@ from swarmpy.model.snapshots import (
     host_of,
     stored_name,
 )
-from swarmpy.plan.access.commands import owns_data
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.saved import repositories
@@ -36,7 +34,7 @@ class Chooser:
     def __init__(self, restic: Restic, state: ClusterState, user: User | None, wanted: Wanted) -> None:
         self._restic = restic
         self._state = state
-        self._user = user
+        self._access = Access(state, user)
         self._wanted = wanted
         self._cluster_id = wanted.cluster or require_cluster(state).id
 
@@ -53,8 +51,7 @@ class Chooser:
                 if repeating is None:
                     raise
                 found = repeating
-        own = (one for one in found.volumes if owns_data(self._state, self._user, one.name))
-        return replace(found, volumes=tuple(own))
+        return self._access.narrowed(found)
 
     async def entry(self, state: ClusterState, manifest: Manifest, target: str) -> SavedVolume:
         """Return the manifest's entry for the volume, which goes to the node with the ID `target`, if any."""
@@ -63,6 +60,8 @@ class Chooser:
             return sources.choose_entry(state, manifest, wanted.name, source=wanted.source, target=target)
         except NotFound as error:
             parts = [one for one in await self._parts() if one.name == stored_name(wanted.name)]
+            if not parts and self._access.user is not None:
+                raise NotFound(f"{error.message}. {OTHERS_DATA}") from None
             if not parts:
                 raise
             raise NotFound(
@@ -94,7 +93,10 @@ class Chooser:
         name = stored_name(self._wanted.name)
         for repository, listing in await self._listings():
             for item in reversed(manifests(listing)):
-                if any((one.name, one.snapshot_id) == (name, key[:SHORT_ID_LENGTH]) for one in item.parts):
+                parts = (
+                    one for one in item.parts if (one.name, one.snapshot_id) == (name, key[:SHORT_ID_LENGTH])
+                )
+                if any(map(self._access.allows_part, parts)):
                     manifest = await read_manifest(self._restic, repository, item.id)
                     return manifest.without(erased_ids(listing))
         return None
@@ -107,4 +109,4 @@ class Chooser:
             for item in (one for one in manifests(listing) if REPLACED not in one.tags):
                 own = (one.part for one in known if one.snapshot_id in item.values("snapshot"))
                 found.update(one for one in (*item.parts, *own) if one.restic_id not in erased)
-        return sorted(found)
+        return sorted(filter(self._access.allows_part, found))

@@ -20,6 +20,7 @@ from swarmpy.plan.volumes.saved import data_of, repositories
 lazy from swarmpy.features.snapshots.api import render as snapshots
 lazy from swarmpy.features.snapshots.api import settings
 lazy from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
+lazy from swarmpy.features.snapshots.plan.owners import Access
 lazy from swarmpy.features.snapshots.plan.retention import erasure
 
 
@@ -143,14 +144,14 @@ class SnapshotsApi:
                 is_readable = False
         now = self._context.clock.now()
         stack = request.match_info.get("name", "")
+        access = Access(state, restricted_user())
         reply = {
-            "snapshots": snapshots.listing(state, found if found or is_readable else None, stack),
-            "volumes": list(snapshots.volumes(now, state).values()),
+            "snapshots": snapshots.listing(state, found if found or is_readable else None, access, stack),
+            "volumes": list(snapshots.volumes(now, state, access).values()),
             "settings": await self._settings(),
             "error": problem,
         }
-        user = restricted_user()
-        return render.json_response(snapshots.for_deployer(state, user, reply) if user else reply)
+        return render.json_response(snapshots.for_deployer(reply) if access.user else reply)
 
     async def _settings(self) -> render.Json | None:
         state = await self._context.unfiltered_control().read_state()

@@ -1,16 +1,17 @@
 """The JSON of snapshots, of their settings, and of a volume's protection. None of it has credentials."""
 
 from collections.abc import Sequence
-from functools import cache, partial
+
+from msgspec.structs import replace
 
 from swarmpy.api.render import Json, timestamp
 from swarmpy.features.snapshots.plan import schedule, status, ways_back
-from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings, User
+from swarmpy.features.snapshots.plan.owners import Access
+from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings
 from swarmpy.model.restic import DEFAULT_VERIFY_WEEKS
 from swarmpy.model.snapshots import MANIFEST, ResticSnapshot, erased_ids
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.access.commands import owns_data
-from swarmpy.plan.volumes.saved import Key
+from swarmpy.plan.volumes.saved import Key, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -80,7 +81,9 @@ def _scope(scope: SnapshotScope) -> Json:
     return {"reason": scope.reason, "stack": scope.stack, "release": scope.release or None, "volumes": names}
 
 
-def listing(state: ClusterState, found: Sequence[ResticSnapshot] | None, stack: str = "") -> list[Json]:
+def listing(
+    state: ClusterState, found: Sequence[ResticSnapshot] | None, access: Access, stack: str = ""
+) -> list[Json]:
     """Render the recent runs and the manifests in the repository, oldest first. With `stack`, render only
     those with its data, and the `commands` that return to each.
 
@@ -93,10 +96,17 @@ def listing(state: ClusterState, found: Sequence[ResticSnapshot] | None, stack: 
         runs = {key: item for key, item in runs.items() if not item.restic_id or key in stored}
         runs |= {key: _from_tags(key, item) for key, item in stored.items() if key not in runs}
     ordered = sorted(runs.values(), key=lambda one: one.started_at or one.requested_at)
+    shown = ordered
+    if access.user is not None:
+        shown = list(filter(None, (_own_part(access, one, stored.get(one.id)) for one in ordered)))
+    items = {one.id: snapshot(one) for one in shown}
+    for key in items.keys() & stored.keys():
+        if access.user is not None and not stored[key].parts:  # before 0.9.0, only totals were recorded
+            items[key] |= {"stored": None, "size": None}
     if not stack:
-        return list(map(snapshot, ordered))
-    commands = ways_back.StackWays(state, stack, erased_ids(found or ())).of(ordered, stored)
-    return [snapshot(item) | {"commands": commands[item.id]} for item in ordered if item.id in commands]
+        return list(items.values())
+    commands = ways_back.StackWays(state, stack, access, erased_ids(found or ())).of(ordered, stored)
+    return [item | {"commands": commands[key]} for key, item in items.items() if key in commands]
 
 
 def _from_tags(key: str, manifest: ResticSnapshot) -> Snapshot:
@@ -114,38 +124,59 @@ def _from_tags(key: str, manifest: ResticSnapshot) -> Snapshot:
     )
 
 
-def volumes(now: int, state: ClusterState) -> dict[Key, Json]:
-    """Render the last good snapshot of each volume, also of those that are gone."""
-    return {
-        key: {"name": key[0], "node": {"id": key[1], "name": item.entry.node_name}, "size": item.entry.size}
-        | {"state": item.health, "last_good_at": _time(item.entry.taken_at), "error": item.error}
-        | {"restic_id": item.entry.restic_id, "directory": item.entry.directory}
-        | {"left_out": item.entry.left_out, "space": item.entry.space}
-        | {"command": ways_back.restore_command(state, key) if item.entry.taken_at else ""}
-        for key, item in status.protections(now, state).items()
-    }
+def _own_part(access: Access, run: Snapshot, manifest: ResticSnapshot | None) -> Snapshot | None:
+    """Return what a deployer sees of a run, or None if it concerns only others. Errors may name others."""
+    assert access.user is not None
+    stored = [one for one in manifest.parts if run.id.startswith(one.snapshot_id)] if manifest else []
+    own = list(filter(access.allows_part, stored))
+    scope = run.scope
+
+    def is_own(name: str) -> bool:
+        time = run.started_at or run.requested_at
+        if any(part.name == name for part in stored):
+            return any(part.name == name for part in own)
+        if scope and scope.stack:
+            return access.allows(name, scope.stack, time)
+        return access.allows_unrecorded(name, time)
+
+    if scope is not None:
+        scope = replace(scope, volumes=tuple(key for key in scope.volumes if is_own(key[0])))
+    if run.verify or (scope and not (scope.volumes and scope.stack in ("", *access.user.stacks))):
+        return None
+    run = replace(run, progress="", errors=(), retention_error="", added=0, volumes=(), scope=scope)
+    return replace(run, stored=len(own), size=sum(part.size for part in own))
 
 
-def for_deployer(state: ClusterState, user: User, listed: Json) -> Json:
-    """Return the part of a listing that concerns the user's volumes. Errors may name others."""
-    is_own = cache(partial(owns_data, state, user))
-    hidden = {
-        "progress": "",
-        "errors": [],
-        "retention_error": "",
-        "stored": 0,
-        "size": 0,
-        "added": 0,
-        "volumes": [],
-    }
-    snapshots = []
-    for item in (one for one in listed["snapshots"] if one["type"] == "snapshot"):
-        scope = item["scope"] and item["scope"] | {"volumes": list(filter(is_own, item["scope"]["volumes"]))}
-        if not scope or (scope["volumes"] and scope["stack"] in ("", *user.stacks)):
-            snapshots.append(item | hidden | {"scope": scope})
-    return {
-        "snapshots": snapshots,
-        "volumes": [one | {"error": ""} for one in listed["volumes"] if is_own(one["name"])],
+def volumes(now: int, state: ClusterState, access: Access) -> dict[Key, Json]:
+    """Render the last good snapshot of each volume, also of those that are gone, as a deployer may have it.
+
+    Only admins get the errors.
+    """
+    entries = volume_entries(state)
+    found = {}
+    for key, item in status.protections(now, state).items():
+        entry = item.entry
+        health = item.health
+        if not access.allows_status(entry):
+            if not (access.owns(key[0]) and state.volume_on(*key)):
+                continue
+            if entry.taken_at:  # it is of another volume with that name
+                entry = replace(entry, taken_at=0, restic_id="", size=0, space=0)
+                health = "pending"
+        found[key] = (
+            {"name": key[0], "node": {"id": key[1], "name": entry.node_name}, "size": entry.size}
+            | {"state": health, "last_good_at": _time(entry.taken_at)}
+            | {"error": "" if access.user else item.error}
+            | {"restic_id": entry.restic_id, "directory": entry.directory}
+            | {"left_out": entry.left_out, "space": entry.space}
+            | {"command": ways_back.to_last_good(state, entries, key) if entry.taken_at else ""}
+        )
+    return found
+
+
+def for_deployer(listed: Json) -> Json:
+    """Return a listing without the settings and the error, which may name others."""
+    return listed | {
         "settings": listed["settings"] and {key: listed["settings"][key] for key in ("suspended", "overdue")},
         "error": listed["error"] and "ask an admin for the cause",
     }

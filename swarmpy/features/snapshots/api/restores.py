@@ -20,7 +20,6 @@ from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.moves import Emit
 from swarmpy.api.volumes.operations import PROGRESS_INTERVAL
 from swarmpy.features.images.port import BlobStore
-from swarmpy.features.snapshots.api.choice import Chooser
 from swarmpy.features.snapshots.api.repository import parse_repository
 from swarmpy.features.snapshots.api.volume_restores import (
     find_manifest,
@@ -47,6 +46,7 @@ from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.restores import is_restoring, restore_of
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.snapshots.api.choice import Chooser
 lazy from swarmpy.features.snapshots.streams.cluster import load_images, load_state
 
 

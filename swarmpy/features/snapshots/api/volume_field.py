@@ -2,17 +2,21 @@
 
 from typing import Any
 
+from swarmpy.model.objects import User
 from swarmpy.plan.rules import VolumeField
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.snapshots.api.render import volumes
+lazy from swarmpy.features.snapshots.plan.owners import Access
 
 
-def _last_good(now: int, state: ClusterState, is_admin: bool) -> dict[tuple[str, str], dict[str, Any]]:
-    """Render each volume's last good snapshot. Only admins get the errors."""
+def _last_good(now: int, state: ClusterState, user: User | None) -> dict[tuple[str, str], dict[str, Any]]:
+    """Render each volume's last good snapshot. A viewer gets no command, as it could not run one."""
     if state.cluster is None or state.cluster.snapshots is None:
         return {}
-    hidden = {} if is_admin else {"error": ""}
-    return {key: item | hidden for key, item in volumes(now, state).items()}
+    if user is None or user.role == "deployer":
+        return volumes(now, state, Access(state, user))
+    found = volumes(now, state, Access(state, None))
+    return {key: item | {"error": "", "command": ""} for key, item in found.items()}
 
 
 SNAPSHOT = VolumeField("snapshot", "snapshots", _last_good)

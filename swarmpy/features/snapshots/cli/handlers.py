@@ -133,13 +133,14 @@ def _describe(scope: dict[str, Any]) -> str:
 
 def _row(item: dict[str, Any], *, full: bool) -> dict[str, str]:
     error = "; ".join(item["errors"]) or item["retention_error"]
+    is_counted = item["restic_id"] and item["stored"] is not None
     row = {
         "ID": item["id"] if full else short_id(item["id"]),
         "Time": item["started_at"][:19] + "Z",
         "Type": _describe(item["scope"]) if item.get("scope") else item["type"],
         "Status": item["state"],
-        "Volumes": str(item["stored"]) if item["restic_id"] else "",
-        "Size": format_bytes(item["size"]) if item["restic_id"] else "",
+        "Volumes": str(item["stored"]) if is_counted else "",
+        "Size": format_bytes(item["size"]) if is_counted else "",
         "Error": error if full else truncate(error, 100),
         "ResticID": item["restic_id"][:8],
     }

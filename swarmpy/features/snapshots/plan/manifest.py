@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from swarmpy import __version__
+from swarmpy.features.snapshots.plan.owners import Owners, stack_of_entry
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.plan.selection import Selection
 from swarmpy.model.objects import Snapshot, VolumeSnapshot
@@ -20,6 +21,7 @@ from swarmpy.model.snapshots import (
 )
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import EXCLUDED, Outcome
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
@@ -68,7 +70,8 @@ def conclude(
     present = by_short_id(stored)
     fresh, errors = _fresh_entries(state, run, results, present)
     previous_entries = previous.volumes if previous else ()
-    old = (one for one in previous_entries if one.restic_id[:SHORT_ID_LENGTH] in present)
+    kept = (one for one in previous_entries if one.restic_id[:SHORT_ID_LENGTH] in present)
+    old = (replace(one, stack=stack_of_entry(state, one)) for one in kept)
     entries = {(one.name, one.node_id): one for one in old if not _has_moved(state, one, fresh)} | fresh
     cluster = results.cluster or (previous.cluster if previous else None)
     messages = [*results.errors, *_describe(state, errors)]
@@ -101,6 +104,7 @@ def _fresh_entries(
 ) -> tuple[dict[Key, SavedVolume], dict[Key, str]]:
     """Return the entries of the volumes that are really in the repository, and the errors of the others."""
     settings = settings_of(state)
+    owners = Owners(state)
     entries = {}
     errors = dict(results.selection.errors)
     for key, volume in results.selection.volumes.items():
@@ -128,6 +132,7 @@ def _fresh_entries(
             directory=found.directory,
             fingerprint=outcome.fingerprint[:MAX_FINGERPRINT_LENGTH],
             cost=outcome.cost if settings and settings.repository.is_built_in else 0,
+            stack=owners.of_volume(volume.name, volume.labels),
         )
     return entries, errors
 
@@ -176,6 +181,8 @@ def _status(
             directory=entry.directory,
             cost=entry.cost,
         )
+    if entry is not None and gate_is_open(state):
+        status = replace(status, snapshot_id=entry.part.snapshot_id, stack=entry.part.stack)
     if error or key in selection.excluded:
         status = replace(status, size=selection.sizes.get(key, status.size))
     return replace(status, method=EXCLUDED) if key in selection.excluded else status

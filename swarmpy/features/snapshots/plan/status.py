@@ -75,6 +75,8 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
                 restic_id=earlier.restic_id,
                 size=earlier.size,
                 directory=earlier.directory,
+                snapshot_id=earlier.snapshot_id,
+                stack=earlier.stack,
             )
     excluded = excluded_names(state, {name for name, _ in unseen}, settings.exclude)
     entries |= {

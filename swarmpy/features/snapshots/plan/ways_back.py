@@ -4,14 +4,15 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping, Set
 
 from swarmpy.features.snapshots.plan.exclusion import excluded_names
+from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model.ids import SHORT_ID_LENGTH
-from swarmpy.model.objects import Snapshot
+from swarmpy.model.objects import Snapshot, VolumeSnapshot
 from swarmpy.model.snapshots import ResticSnapshot, stored_name
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.releases import data, history
 from swarmpy.plan.volumes.mounts import node_name
-from swarmpy.plan.volumes.saved import Key, data_of
+from swarmpy.plan.volumes.saved import Key, data_of, last_good
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -27,12 +28,32 @@ def restore_command(state: ClusterState, key: Key, snapshot_id: str = "", holder
     return shlex.join(["swarmpy", "snapshot", "restore", *words, "--from", node_name(state, node_id), name])
 
 
+def to_last_good(state: ClusterState, entries: Mapping[Key, VolumeSnapshot], key: Key) -> str:
+    """Return the command that takes one copy of a volume back to its last good snapshot, or "".
+
+    A restore goes to where the tasks have their data now, so no command returns an old copy.
+    """
+    record = state.volume_on(*key)
+    if record is None:
+        is_old = any(one.users for one in state.volumes_named(key[0]))
+        entry = entries.get(key)
+    else:
+        is_old = bool(record.moved_to or (record.left_by and not record.users))
+        entry = last_good(state, entries, record)
+    if is_old or entry is None or not entry.taken_at:
+        return ""
+    return restore_command(state, (entry.name, entry.node_id), entry.snapshot_id, key[1])
+
+
 class StackWays:
     """The commands for the snapshots of one stack. `erased` has the short IDs of erased restic snapshots."""
 
-    def __init__(self, state: ClusterState, stack: str, erased: Set[str] = frozenset()) -> None:
+    def __init__(
+        self, state: ClusterState, stack: str, access: Access, erased: Set[str] = frozenset()
+    ) -> None:
         self._state = state
         self._stack = stack
+        self._access = access
         self._erased = erased
         self._services = history.service_names(state, stack)
         self._keys = list(data_of(state, self._services))
@@ -67,9 +88,9 @@ class StackWays:
         """Yield the stack's volumes that the run itself stored, each with the node that had it then."""
         if not manifest.parts:  # before 0.9.0
             if "complete" in manifest.tags and self._erased.isdisjoint(manifest.values("uses")):
-                yield from due
+                yield from (key for key in due if self._access.allows_unrecorded(key[0], run.started_at))
             return
-        for part in manifest.parts:
+        for part in filter(self._access.allows_part, manifest.parts):
             key = self._names.get(part.name, ""), part.node_id
             is_own = key in self._keys or (key[0] and part.in_use)
             if is_own and run.id.startswith(part.snapshot_id) and part.restic_id not in self._erased:

@@ -1,0 +1,130 @@
+"""Which stack a volume in a snapshot belonged to, and who may therefore list and restore it.
+
+A name does not tell: `acme_prod_data` fits the stacks `acme` and `acme_prod`, and both may be gone by now.
+"""
+
+from collections.abc import Iterable
+from functools import cache, cached_property, partial
+
+from msgspec.structs import replace
+
+from swarmpy.model.errors import PermissionDenied
+from swarmpy.model.grants import Grant
+from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.objects import User, VolumeRestore, VolumeSnapshot
+from swarmpy.model.snapshots import Manifest, Part, SavedVolume
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.access.commands import owns_data
+from swarmpy.plan.access.ownership import Owner, known_stacks, stack_of
+from swarmpy.state.cluster_state import ClusterState
+
+OTHERS_DATA = (
+    "Only an admin can restore what another stack had under that name, or a volume of an earlier stack "
+    "with your stack's name that yours does not mount"
+)
+
+
+def _prefixes(name: str) -> list[str]:
+    """Return the stacks that a name fits, shortest first."""
+    return [name[:end] for end, character in enumerate(name) if end and character == "_" and name[0] != "/"]
+
+
+class Owners:
+    """Decides on the stack of each volume that a snapshot stores. "" is none, or one that is in doubt."""
+
+    def __init__(self, state: ClusterState) -> None:
+        self._state = state
+        self._owner = cache(partial(Owner, state))
+
+    @cached_property
+    def _known(self) -> set[str]:
+        return known_stacks(self._state)
+
+    def of_volume(self, name: str, labels: dict[str, str]) -> str:
+        """Return the stack whose deployers could read the volume now, unless its label says otherwise."""
+        fitting = [self._owner(stack) for stack in _prefixes(name)]
+        for owner in fitting:
+            if owner.mounts_volume(name) and owner.owns_volume(name):
+                return owner.stack
+        stacks = {owner.stack for owner in fitting if owner.owns_volume(name)}
+        if NAMESPACE_LABEL in labels:
+            stacks &= {labels[NAMESPACE_LABEL]}
+        stacks = stacks & self._known or stacks
+        return stacks.pop() if len(stacks) == 1 else ""
+
+
+def stack_of_entry(state: ClusterState, entry: SavedVolume) -> str:
+    """Return the entry's stack. Before 0.9.0 none was recorded, so all the evidence must agree."""
+    if entry.stack is not None:
+        return entry.stack
+    names = {user.service for user in entry.users}
+    stacks = [one for one in _prefixes(entry.name) if all(name.startswith(f"{one}_") for name in names)]
+    services = filter(None, map(state.service_named, names))
+    surviving = [stack_of(one) for one in services if one.created_at <= entry.taken_at]
+    if names and len(surviving) == len(names):
+        return surviving[0] if len(set(surviving)) == 1 and surviving[0] in stacks else ""
+    if (label := entry.labels.get(NAMESPACE_LABEL)) is None:
+        return stacks[0] if len(stacks) == 1 else ""
+    return label if label in (stacks[-1:] if names else stacks) else ""
+
+
+class Access:
+    """What one user may have of the snapshots. None is an admin."""
+
+    def __init__(self, state: ClusterState, user: User | None) -> None:
+        self._state = state
+        self.user = user
+        self._owners = {stack: Owner(state, stack) for stack in user.stacks} if user else {}
+        self.owns = cache(partial(owns_data, state, user))
+        """Returns whether the user may replace the volume with this name."""
+
+    def allows(self, name: str, stack: str, taken_at: int) -> bool:
+        """Return whether the user may have the data that a volume of `stack` had at a time (ns).
+
+        A stack that came later under the same name may be another team's. It gets only what it has itself.
+        """
+        if self.user is None:
+            return True
+        if not self.owns(name):
+            return False
+        if any(owner.has_grant(Grant("volume", name)) for owner in self._owners.values()):
+            return True
+        if (owner := self._owners.get(stack)) is None:
+            return False
+        if self._state.volumes_named(name) or owner.mounts_volume(name):
+            return True
+        networks = (one for one in self._state.networks if stack_of(one) == stack)
+        times = [one.created_at for one in owner.own_services] + [one.created_at for one in networks]
+        return min(times, default=self.user.created_at) // SECOND <= taken_at // SECOND
+
+    def allows_unrecorded(self, name: str, taken_at: int) -> bool:
+        """Like `allows` where no stack is on record: the data must be of a volume that still exists."""
+        if self.user is None:
+            return True
+        return self.owns(name) and any(one.created_at <= taken_at for one in self._state.volumes_named(name))
+
+    def allows_part(self, part: Part) -> bool:
+        """Like `allows`. The stored name of a bind mount begins with `_`."""
+        is_volume = not part.name.startswith("_")
+        return self.user is None or (is_volume and self.allows(part.name, part.stack, part.taken_at))
+
+    def allows_status(self, entry: VolumeSnapshot) -> bool:
+        """Like `allows`, for the last good snapshot of a volume."""
+        if not entry.snapshot_id:
+            return self.allows_unrecorded(entry.name, entry.taken_at)
+        return self.allows(entry.name, entry.stack, entry.taken_at)
+
+    def allows_entry(self, entry: SavedVolume) -> bool:
+        """Like `allows`."""
+        return self.allows(entry.name, stack_of_entry(self._state, entry), entry.taken_at)
+
+    def check(self, manifests: Iterable[Manifest], restores: Iterable[VolumeRestore]) -> None:
+        """Raise PermissionDenied unless the entries that the restores read are allowed."""
+        read = {one.snapshot for one in restores}
+        for entry in (one for manifest in manifests for one in manifest.volumes if one.restic_id in read):
+            if not self.allows_entry(entry):
+                raise PermissionDenied(f"volume {entry.name} cannot go back. {OTHERS_DATA}")
+
+    def narrowed(self, manifest: Manifest) -> Manifest:
+        """Return the manifest with only the entries that are allowed."""
+        return replace(manifest, volumes=tuple(filter(self.allows_entry, manifest.volumes)))
