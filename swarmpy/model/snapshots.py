@@ -36,7 +36,7 @@ RESTIC_ID = re.compile(r"[0-9a-f]{64}")
 SCRATCH = "scratch"
 """The directory of the repositories that last for one test or restore."""
 _VOLUME_DIRECTORY = re.compile(r"volumes(/[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,254}){3}")
-_PART = re.compile(r"(\w+):(\w+):([0-9]{1,10}):([0-9]{1,19}):([^:]+):([01]):([^:]*):([^:]+)")
+_PART = re.compile(r"(\w+):(\w+):([0-9]{1,19}):([0-9]{1,19}):([^:]+):([01]):([^:]*):([^:]+)")
 
 
 def cluster_directory(cluster_id: str) -> str:
@@ -103,7 +103,6 @@ class Part(msgspec.Struct, frozen=True, kw_only=True, order=True):
     restic_id: str
     """Both IDs are short."""
     taken_at: int
-    """In ns, but whole seconds."""
     size: int
     node_id: str
     in_use: bool
@@ -115,7 +114,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True, order=True):
     @property
     def tag(self) -> str:
         """The tag, which has the fields in their order."""
-        stored = f"{self.snapshot_id}:{self.restic_id}:{self.taken_at // SECOND}:{self.size}"
+        stored = f"{self.snapshot_id}:{self.restic_id}:{self.taken_at}:{self.size}"
         return f"has={stored}:{self.node_id}:{self.in_use:d}:{self.stack}:{self.name}"
 
     @classmethod
@@ -123,11 +122,11 @@ class Part(msgspec.Struct, frozen=True, kw_only=True, order=True):
         """Return the part in a tag's value, or None if it has another form."""
         if not (found := _PART.fullmatch(value)):
             return None
-        snapshot_id, restic_id, seconds, size, node_id, in_use, stack, name = found.groups()
+        snapshot_id, restic_id, taken_at, size, node_id, in_use, stack, name = found.groups()
         return cls(
             snapshot_id=snapshot_id,
             restic_id=restic_id,
-            taken_at=int(seconds) * SECOND,
+            taken_at=int(taken_at),
             size=int(size),
             node_id=node_id,
             in_use=in_use == "1",
@@ -214,6 +213,8 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
     """As in `VolumeRestore`. No stored manifest has it."""
     stack: str | None = None
     """The stack that owned it, whose deployers may restore it, or "" for none. None before 0.9.0."""
+    was_restored: bool = False
+    """Whether a restore had filled the volume, at any time since it was created."""
 
     @property
     def part(self) -> Part:
@@ -221,7 +222,7 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
         return Part(
             snapshot_id=self.snapshot_id[: ids.SHORT_ID_LENGTH],
             restic_id=self.restic_id[:SHORT_ID_LENGTH],
-            taken_at=self.taken_at // SECOND * SECOND,
+            taken_at=self.taken_at,
             size=self.size,
             node_id=self.node_id,
             in_use=bool(self.users),

@@ -9,6 +9,7 @@ from swarmpy.plan.admission.label_warnings import label_warnings
 from swarmpy.plan.admission.limits import limit_warnings
 from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.admission.volume.departures import departure_warnings
+from swarmpy.plan.admission.volume.removed import removal_warnings
 from swarmpy.plan.admission.volume.replicated import replication_warnings
 from swarmpy.plan.admission.volume.shared import sharing_warnings
 from swarmpy.plan.admission.volume.single_writer import scaling_warnings
@@ -58,6 +59,7 @@ CHECKS: tuple[Check, ...] = (
     placement_warnings,
     volume_warnings,
     departure_warnings,
+    removal_warnings,
     sharing_warnings,
     scaling_warnings,
     replication_warnings,

@@ -1,10 +1,14 @@
 """What the recorded snapshots say of volumes. The advice for a lost volume depends on it."""
 
+import shlex
 from collections.abc import Mapping, Set
+from datetime import UTC, datetime
 
 from msgspec.structs import replace
 
+from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.objects import Repository, Snapshot, Volume, VolumeSnapshot
+from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import FREEZE, UNCHANGED
 from swarmpy.plan.volumes.binds import pinned_sources
 from swarmpy.plan.volumes.lineage import predecessors
@@ -85,6 +89,20 @@ def failures(run: Snapshot) -> dict[Key, str]:
 def without_snapshot(state: ClusterState, key: Key, reason: str) -> str:
     """Say why a volume gets no snapshot before its data changes."""
     return f"no snapshot was taken of {key[0]} on node {node_name(state, key[1])}: {reason}"
+
+
+def short_time(at: int) -> str:
+    """Format a time (ns) to the second, as --at accepts it."""
+    return f"{datetime.fromtimestamp(at // SECOND, UTC):%FT%TZ}"
+
+
+def restore_command(state: ClusterState, key: Key, snapshot_id: str, *flags: str, overwrite: bool) -> str:
+    """Return the command that restores what a snapshot, or without an ID the latest, has of a volume."""
+    words = ["--overwrite"] if overwrite else []
+    if snapshot_id:
+        words += ["--at", snapshot_id[:SHORT_ID_LENGTH]]
+    words += ["--from", node_name(state, key[1]), *flags, key[0]]
+    return shlex.join(["swarmpy", "snapshot", "restore", *words])
 
 
 def last_good(

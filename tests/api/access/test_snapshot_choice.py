@@ -5,11 +5,11 @@ import shlex
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.plan.choice import short_time
 from swarmpy.features.snapshots.plan.owners import stack_of_entry
 from swarmpy.model.objects import VolumeUser
 from swarmpy.model.snapshots import SavedVolume
 from swarmpy.plan.volumes.mounts import new_volume
+from swarmpy.plan.volumes.saved import short_time
 from swarmpy.state.changes import Delete, Put
 from tests.api.access.conftest import STACK
 from tests.api.access.snapshot_history import History, commands_in
@@ -114,7 +114,7 @@ async def test_the_volumes_of_a_removed_stack_stay_with_admins(history, is_recor
     if not is_recorded:
         forget_stacks(history)
     if takes_the_name:
-        await history.deploy("shop", "data", "uploads", "prod_data")
+        assert "restore" not in str(await history.deploy("shop", "data", "uploads", "prod_data"))
     for at in ((), *(("--at", key) for key in keys)):
         for flags in ((), ("--as", "shop_copy")):
             refusal = await history.restore(team.ci, *RESTORE, *at, *flags, "shop_prod_data")
@@ -177,3 +177,31 @@ async def test_only_the_copy_in_use_is_offered_its_last_snapshot(history, how):
     commands = {one["node"]["id"]: one["command"] for one in listed["volumes"] if one["name"] == old.name}
     assert commands[old.node_id] == ""
     assert await history.restore(team.ci, *shlex.split(commands[other.id])[1:]) == {"shop_data": "first"}
+
+
+@pytest.mark.parametrize("role", ["admin", "ci"])
+async def test_a_removed_volume_is_offered_to_its_deployment_and_to_a_restore_of_the_latest(history, role):
+    user = getattr(history.team, role)
+    await history.take()
+    history.content["shop_data"] = "last"
+    await history.remove("shop")
+    reply = await history.deploy("shop", "data", text="empty")
+    [warning] = reply["steps"][0]["warnings"]
+    assert "volume shop_data was removed, so it starts empty" in warning
+    assert await history.restore(user, *RESTORE, "shop_data") == {"shop_data": "last"}
+    await history.take()
+    question = await history.restore(user, *RESTORE, "shop_data")
+    offered = [await history.restore(user, *words) for words in commands_in(f"{warning}\n{question}")]
+    assert [one["shop_data"] for one in offered] == ["last", "last", "empty"]
+
+    history.change(Put(replace(history.team.state.volume_on("shop_data", history.node.id), restored_by="r")))
+    assert "choose which one" in await history.restore(user, *RESTORE, "shop_data")
+    history.content["shop_data"] = "chosen"
+    await history.take()
+    assert await history.restore(user, *RESTORE, "shop_data") == {"shop_data": "chosen"}
+
+
+async def test_a_volume_that_was_never_removed_needs_no_choice(history):
+    await three_snapshots(history)
+    assert await history.restore(history.team.ci, *RESTORE, "shop_data") == {"shop_data": "three"}
+    assert "starts empty" not in str(await history.deploy("shop", "data", "uploads", "more"))

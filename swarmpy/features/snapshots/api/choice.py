@@ -57,7 +57,7 @@ class Chooser:
         """Return the manifest's entry for the volume, which goes to the node with the ID `target`, if any."""
         wanted = self._wanted
         try:
-            return sources.choose_entry(state, manifest, wanted.name, source=wanted.source, target=target)
+            entry = sources.choose_entry(state, manifest, wanted.name, source=wanted.source, target=target)
         except NotFound as error:
             parts = [one for one in await self._parts() if one.name == stored_name(wanted.name)]
             if not parts and self._access.user is not None:
@@ -68,6 +68,9 @@ class Chooser:
                 f"snapshot {manifest.id[:SHORT_ID_LENGTH]} has no volume {wanted.name}. "
                 f"{choice.nearest(state, wanted, manifest, parts)}"
             ) from error
+        if choice.may_be_recreated(state, wanted, entry):
+            choice.check_one_volume(state, wanted, entry, await self._parts())
+        return entry
 
     async def check_exact(self, manifest: Manifest, commands: Sequence[RestoreVolumes]) -> None:
         """Refuse commands that would restore other data than the request names."""

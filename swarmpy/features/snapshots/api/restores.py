@@ -27,7 +27,7 @@ from swarmpy.features.snapshots.api.volume_restores import (
     run_request,
     wait_until_stored,
 )
-from swarmpy.features.snapshots.plan.choice import Wanted, short_time
+from swarmpy.features.snapshots.plan.choice import Wanted
 from swarmpy.features.snapshots.plan.cluster_restore import Recovery, prepare
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.snapshots.port.store import StoredFiles
@@ -45,6 +45,7 @@ from swarmpy.plan.restore import DEFAULT_GRACE
 from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.restores import is_restoring, restore_of
+from swarmpy.plan.volumes.saved import short_time
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.snapshots.api.choice import Chooser
 lazy from swarmpy.features.snapshots.streams.cluster import load_images, load_state

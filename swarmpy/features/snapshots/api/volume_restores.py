@@ -5,7 +5,6 @@ from contextlib import contextmanager
 
 from swarmpy.api.volumes.moves import POLL_INTERVAL, Emit
 from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
-from swarmpy.features.snapshots.plan.choice import short_time
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, Restic, ResticError
 from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
 from swarmpy.model.commands import RestoreVolumes
@@ -18,7 +17,7 @@ from swarmpy.plan.volume_lifecycle.moves import next_tasks
 from swarmpy.plan.volume_lifecycle.sources import idle_warning
 from swarmpy.plan.volumes.mounts import new_volume, node_name, user_of
 from swarmpy.plan.volumes.restores import restore_of
-from swarmpy.plan.volumes.saved import repositories
+from swarmpy.plan.volumes.saved import repositories, short_time
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.kept_data import ways_back_since

@@ -133,6 +133,7 @@ def _fresh_entries(
             fingerprint=outcome.fingerprint[:MAX_FINGERPRINT_LENGTH],
             cost=outcome.cost if settings and settings.repository.is_built_in else 0,
             stack=owners.of_volume(volume.name, volume.labels),
+            was_restored=bool(record and record.restored_by),
         )
     return entries, errors
 

@@ -13,7 +13,6 @@ from swarmpy.model.grants import Grant
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import User, VolumeRestore, VolumeSnapshot
 from swarmpy.model.snapshots import Manifest, Part, SavedVolume
-from swarmpy.model.specs import SECOND
 from swarmpy.plan.access.commands import owns_data
 from swarmpy.plan.access.ownership import Owner, known_stacks, stack_of
 from swarmpy.state.cluster_state import ClusterState
@@ -95,7 +94,7 @@ class Access:
             return True
         networks = (one for one in self._state.networks if stack_of(one) == stack)
         times = [one.created_at for one in owner.own_services] + [one.created_at for one in networks]
-        return min(times, default=self.user.created_at) // SECOND <= taken_at // SECOND
+        return min(times, default=self.user.created_at) <= taken_at
 
     def allows_unrecorded(self, name: str, taken_at: int) -> bool:
         """Like `allows` where no stack is on record: the data must be of a volume that still exists."""

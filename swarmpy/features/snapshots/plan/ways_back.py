@@ -1,31 +1,21 @@
 """The commands that return data to a snapshot, for clients to show."""
 
-import shlex
 from collections.abc import Iterable, Iterator, Mapping, Set
 
 from swarmpy.features.snapshots.plan.exclusion import excluded_names
 from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.features.snapshots.plan.schedule import settings_of
-from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.objects import Snapshot, VolumeSnapshot
 from swarmpy.model.snapshots import ResticSnapshot, stored_name
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.releases import data, history
-from swarmpy.plan.volumes.mounts import node_name
-from swarmpy.plan.volumes.saved import Key, data_of, last_good
+from swarmpy.plan.volumes.saved import Key, data_of, last_good, restore_command
 from swarmpy.state.cluster_state import ClusterState
 
 
-def restore_command(state: ClusterState, key: Key, snapshot_id: str = "", holder: str = "") -> str:
-    """Return the command that gives a volume the data of a snapshot, by default of its latest.
-
-    `holder` is the ID of the node that has the volume now, if it was on the node of `key` then.
-    """
-    name, node_id = key
-    words = ["--overwrite"] if is_reachable(state.nodes.get(holder or node_id)) else []
-    if snapshot_id:
-        words += ["--at", snapshot_id[:SHORT_ID_LENGTH]]
-    return shlex.join(["swarmpy", "snapshot", "restore", *words, "--from", node_name(state, node_id), name])
+def _command(state: ClusterState, key: Key, snapshot_id: str, holder: str) -> str:
+    """`holder` is the ID of the node that has the volume now. On a lost one, nothing is overwritten."""
+    return restore_command(state, key, snapshot_id, overwrite=is_reachable(state.nodes.get(holder)))
 
 
 def to_last_good(state: ClusterState, entries: Mapping[Key, VolumeSnapshot], key: Key) -> str:
@@ -42,7 +32,7 @@ def to_last_good(state: ClusterState, entries: Mapping[Key, VolumeSnapshot], key
         entry = last_good(state, entries, record)
     if is_old or entry is None or not entry.taken_at:
         return ""
-    return restore_command(state, (entry.name, entry.node_id), entry.snapshot_id, key[1])
+    return _command(state, (entry.name, entry.node_id), entry.snapshot_id, key[1])
 
 
 class StackWays:
@@ -102,7 +92,7 @@ class StackWays:
             return [rollback]
         holders = dict(self._keys)
         return [
-            restore_command(self._state, key, run.id, "" if key in self._keys else holders[key[0]])
+            _command(self._state, key, run.id, key[1] if key in self._keys else holders[key[0]])
             for key in stored
         ]
 
