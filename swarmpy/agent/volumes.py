@@ -134,7 +134,8 @@ class VolumeStreams:
         await check_target(self._volumes, params, idle=False)  # the manager stops tasks only for the commit
         async with self._volumes.stage(params.size) as staged:
             await channel.send({"ready": True})
-            await staged.extract(_receive_archive(channel))
+            replaced = await self._volumes.find(params.name)
+            await staged.extract(_receive_archive(channel), next(iter(replaced), None))
             await commit(self._volumes, channel, staged, params)
 
     async def _send(self, channel: Channel, params: vs.VolumeParams) -> None:

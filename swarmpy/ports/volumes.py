@@ -31,8 +31,11 @@ class CopyLink(Protocol):
 class StagedVolume(Protocol):
     """Space for a volume's future content, on the volumes' file system but mounted by no container."""
 
-    async def extract(self, archive: AsyncIterator[bytes]) -> None:
-        """Consume a tar archive, and return once its files are on disk. A truncated one is an error."""
+    async def extract(self, archive: AsyncIterator[bytes], replaced: LocalVolume | None = None) -> None:
+        """Consume a tar archive, and return once its files are on disk. A truncated one is an error.
+
+        Unless the archive has an entry for its top folder, that gets the owner and mode that `replaced` has.
+        """
 
     async def receive(self, link: CopyLink, kind: Pass, basis: LocalVolume | None = None) -> None:
         """Run the target's end of a pass. After `Pass.VERIFY`, the files equal the source's and are on disk.

@@ -2,9 +2,12 @@
 
 import asyncio
 import io
+import os
+import stat
 import tarfile
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
+from pathlib import Path
 
 import pytest
 
@@ -84,6 +87,33 @@ def test_import_replace_and_remove(host: Host) -> None:
         assert host.stored() == 0
 
     host.run(scenario)
+
+
+@pytest.mark.lab
+@pytest.mark.full
+@pytest.mark.parametrize(("top", "expected"), [(None, (70, 71, 0o2770)), (".", (5, 6, 0o750))])
+def test_the_root_keeps_its_owner_and_mode_unless_the_archive_has_it(house, top, expected) -> None:
+    async def archive() -> AsyncIterator[bytes]:
+        if top:
+            entry = tarfile.TarInfo(top)
+            entry.type, entry.uid, entry.gid, entry.mode = tarfile.DIRTYPE, *expected
+            yield entry.tobuf()
+        async for data in archive_of("second"):
+            yield data
+
+    async def scenario(volumes: Volumes) -> None:
+        await put(volumes, "first")
+        [volume] = await volumes.find("data")
+        os.chown(volume.mountpoint, 70, 71)
+        Path(volume.mountpoint).chmod(0o2770)
+        async with volumes.stage(0) as staged:
+            await staged.extract(archive(), volume)
+            await staged.commit(ImportParams(name="data", overwrite=True))
+        root = Path(volume.mountpoint).stat()
+        assert (root.st_uid, root.st_gid, stat.S_IMODE(root.st_mode)) == expected
+        assert await files_in(volumes) == ["second"]
+
+    Host(house).run(scenario)
 
 
 def test_incremental_copy_changes_its_basis_only_in_the_commit(host: Host) -> None:

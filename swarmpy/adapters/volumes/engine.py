@@ -96,12 +96,15 @@ class _Staging:
         self._client = client
         self._directory = directory
 
-    async def extract(self, archive: AsyncIterator[bytes]) -> None:
+    async def extract(self, archive: AsyncIterator[bytes], replaced: LocalVolume | None = None) -> None:
         async def while_there_is_room() -> AsyncIterator[bytes]:
             async for data in archive:
                 await _make_room(self._directory, len(data))
                 yield data
 
+        if replaced is not None:
+            with volume_errors(f"read the owner of volume {replaced.name}"):
+                await asyncio.to_thread(files.copy_owner_and_mode, Path(replaced.mountpoint), self._directory)
         await files.extract(while_there_is_room(), self._directory)
 
     async def receive(self, link: CopyLink, kind: Pass, basis: LocalVolume | None = None) -> None:

@@ -7,6 +7,7 @@ import asyncio
 import ctypes
 import os
 import re
+import stat
 import struct
 from collections.abc import AsyncGenerator, AsyncIterator
 from pathlib import Path
@@ -70,6 +71,13 @@ async def extract(chunks: AsyncIterator[bytes], directory: Path) -> None:
             raise VolumeError(f"cannot extract the archive: {_TAR_ADVICE.sub('', failure)}")
     _check_complete(output, data_end)
     await flush(directory)
+
+
+def copy_owner_and_mode(source: Path, target: Path) -> None:
+    """Give a directory the owner, group and mode of another. Blocks, and raises OSError."""
+    status = source.stat()
+    os.chown(target, status.st_uid, status.st_gid)
+    target.chmod(stat.S_IMODE(status.st_mode))
 
 
 async def flush(directory: Path) -> None:

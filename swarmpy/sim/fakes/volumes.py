@@ -70,7 +70,7 @@ class _Staging:
         """The name by which a simulated program finds it in `VolumeStorage.staging`."""
         return f"/staging/{id(self)}"
 
-    async def extract(self, archive: AsyncIterator[bytes]) -> None:
+    async def extract(self, archive: AsyncIterator[bytes], replaced: LocalVolume | None = None) -> None:
         async for chunk in archive:
             self.data += chunk
             if len(self.data) > self.storage.free_bytes:
