@@ -14,6 +14,7 @@ from swarmpy.api.volumes.operations import VolumeOperations
 from swarmpy.features.data_rollback.api import Body, DataRollbackApi
 from swarmpy.features.data_rollback.plan.choice import choose_releases
 from swarmpy.features.history.plan.actions import action_events
+from swarmpy.features.snapshots.plan.selection import ROLLING_BACK
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.stacks.plan.deploy import Stack, services
 from swarmpy.features.stacks.plan.deploy.draft import Draft
@@ -23,7 +24,7 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import Role
-from swarmpy.model.objects import Release, VolumeRestore
+from swarmpy.model.objects import Release, Snapshot, VolumeRestore
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.problem_types import DAY, Facts
@@ -265,6 +266,20 @@ async def stall_halfway(shop, **fields):
 
 async def send(shop, command):
     await shop.call(lambda context: context.submit(command))
+
+
+@pytest.mark.parametrize("scheduled", [True, False])
+def test_a_snapshot_skips_a_stack_whose_data_is_of_two_times(shop, scheduled):
+    async def scenario():
+        await stall_halfway(shop)
+        start = c.StartSnapshot(snapshot=Snapshot(id="stalled", scheduled=scheduled))
+        await shop.call(lambda context: context.submit(start))
+        while not (run := (await shop.state()).snapshots["stalled"]).ended:
+            await asyncio.sleep(1)
+        assert (bool(run.restic_id), run.stored) == (True, 0)
+        assert any(ROLLING_BACK in error for error in run.errors) != scheduled
+
+    shop.after_two_releases(scenario)
 
 
 def test_no_service_is_removed_while_the_data_is_of_two_times(shop):

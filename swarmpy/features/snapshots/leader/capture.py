@@ -146,6 +146,7 @@ class Capture:
 
     async def _write_manifest(self, results: Results) -> Snapshot:
         self._activities[""] = "writing the manifest"
+        selection.skip_rollbacks(results.selection, self._run, self._state, self._resources.state())
         async with self._resources.turns.manifest:
             stored = await self._read_repository()
             now = self._resources.clock.now()

@@ -12,16 +12,18 @@ from swarmpy.model.objects import LeftOut, Snapshot, SnapshotSettings, VolumeSna
 from swarmpy.model.snapshots import is_path, is_volume_directory, volume_directory
 from swarmpy.model.streams.snapshots import EXCLUDED
 from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.plan.releases.history import service_names
 from swarmpy.plan.volume_lifecycle.moves import next_tasks
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.binds import pinned_sources
 from swarmpy.plan.volumes.data import classify
 from swarmpy.plan.volumes.mounts import is_local, task_volumes, user_of
 from swarmpy.plan.volumes.restores import is_restoring
-from swarmpy.plan.volumes.saved import Key, volume_entries
+from swarmpy.plan.volumes.saved import Key, data_of, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 MISSING = "it is gone from its node, although a service needs it: restore it with 'swarmpy snapshot restore'"
+ROLLING_BACK = "a rollback is replacing the data of its stack"
 NOT_A_VOLUME = "lost+found"
 """The Engine lists it as a volume if its directory for volumes is the root of a file system."""
 
@@ -43,7 +45,7 @@ class Selection:
     sizes: dict[Key, int] = field(default_factory=dict)
     """The bytes of volumes that are not stored, as far as they were measured."""
     postponed: set[Key] = field(default_factory=set)
-    """The volumes whose last snapshot is recent enough."""
+    """The volumes that wait for the next scheduled snapshot, mostly because their last is recent enough."""
     groups: list[Group] = field(default_factory=list)
 
 
@@ -103,10 +105,35 @@ def select(
     selection.errors = {key: one for key, one in selection.errors.items() if key not in selection.excluded}
     skipped = selection.excluded | selection.errors.keys()
     selection.volumes = {key: one for key, one in selection.volumes.items() if key not in skipped}
+    if run is not None:
+        skip_rollbacks(selection, run, state, state)
     selection.groups = _groups(
         state, selection.volumes, by_replica=run is not None and is_unasked(settings, run)
     )
     return selection
+
+
+def skip_rollbacks(selection: Selection, run: Snapshot, before: ClusterState, after: ClusterState) -> None:
+    """Take out the stacks whose data a rollback was replacing at some time between the two states, because
+    some of their volumes may be old and others new. A snapshot that precedes a change is not affected.
+
+    For a scheduled snapshot that is no error, which would leave the stack's next release without a snapshot.
+    """
+    if run.scope is not None and run.scope.reason != "request":
+        return
+    keys = set[Key]()
+    for release in after.releases:
+        earlier = before.releases.get(release.id)
+        restores = release.data.volumes if release.data else ()
+        if any(one.written for one in restores) and (earlier is None or earlier.awaits_data):
+            keys.update((one.name, one.target) for one in restores)
+            keys.update(data_of(after, service_names(after, release.stack)))
+    for key in sorted(keys & selection.volumes.keys()):
+        del selection.volumes[key]
+        if run.scheduled:
+            selection.postponed.add(key)
+        else:
+            selection.errors[key] = ROLLING_BACK
 
 
 def _add(selection: Selection, key: Key, volume: LocalVolume) -> None:
