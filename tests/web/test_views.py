@@ -254,8 +254,13 @@ async def test_logs_follow_pause_and_filter(rig: Rig, page: Page) -> None:
         await expect(last).to_contain_text(f"web.{task.slot}line 1200")
         await expect(last).to_be_in_viewport()
         assert await page.locator(".line").count() == 1000
-        await page.get_by_role("log").press("Home")
         follow = page.get_by_role("button", name="Follow")
+        # As when a redraw cancels the scroll, these events scroll nothing.
+        for event, fields in (("keydown", {"key": "PageUp"}), ("wheel", {"deltaY": -100})):
+            await page.get_by_role("log").dispatch_event(event, fields)
+            await follow.click()
+            await expect(page.get_by_role("button", name="Pause")).to_be_visible()
+        await page.get_by_role("log").press("Home")
         await expect(follow).to_be_visible()
         await expect(page.get_by_role("log")).to_have_js_property("scrollTop", 0)
         write("newest\n")

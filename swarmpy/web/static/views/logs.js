@@ -9,6 +9,7 @@ import { load, refresh, store, where } from "../store.js";
 const MAX_LINES = 1000;
 const RETRY_DELAY = 2000;
 const TYPING_DELAY = 400;
+const UP_KEYS = new Set(["Home", "PageUp", "ArrowUp"]);
 const COLOUR_CODES = /\x1b\[[0-9;]*m/g;
 
 /** Render a line from the history. */
@@ -128,12 +129,19 @@ export class LogPanel {
     const onscroll = ({ target }) => {
       if (target.scrollHeight - target.scrollTop - target.clientHeight > 40) this.#setFollowing(false);
     };
+    // A redraw between a key or wheel event and its scroll would cancel that scroll, so the event itself pauses.
+    const onkeydown = ({ key, currentTarget }) => {
+      if (UP_KEYS.has(key) && currentTarget.scrollTop > 0) this.#setFollowing(false);
+    };
+    const onwheel = ({ deltaY, currentTarget }) => {
+      if (deltaY < 0 && currentTarget.scrollTop > 0) this.#setFollowing(false);
+    };
     const after = (element) => {
       if (!this.#frozen) element.scrollTop = element.scrollHeight;
     };
     return h(
       "div.log",
-      { role: "log", "aria-live": "off", "aria-label": "Log lines", tabindex: 0, onscroll, after },
+      { role: "log", "aria-live": "off", "aria-label": "Log lines", tabindex: 0, onscroll, onkeydown, onwheel, after },
       older.map(keptLine),
       lines.map(row),
     );
