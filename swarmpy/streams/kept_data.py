@@ -145,10 +145,16 @@ def way_back(state: ClusterState, snapshot_id: str, keys: Iterable[Key]) -> list
 
 
 def ways_back_since(before: ClusterState, state: ClusterState, names: Container[str]) -> Iterator[str]:
-    """Yield `way_back` for those of the named volumes whose data was replaced between the two states."""
+    """Yield `way_back` for those of the named volumes whose data was replaced between the two states.
+
+    If the operation began again under a new leader, only its last snapshot has every write.
+    """
+    latest: dict[Key, str] = {}
     for run in saved.history(state, scoped=True):
         if run.is_of_replaced_data and run.restic_id and run.id not in before.snapshots:
-            yield from way_back(state, run.id, (key for key in run.keys if key[0] in names))
+            latest |= {key: run.id for key in run.keys if key[0] in names}
+    for key, snapshot_id in latest.items():
+        yield from way_back(state, snapshot_id, [key])
 
 
 async def copy_ahead(open_stream: OpenStream, state: ClusterState, stack: str) -> None:

@@ -132,15 +132,21 @@ class Import:
         for start in range(0, len(data), MAX_CHUNK_BYTES):
             await self._stream.send({"data": data[start : start + MAX_CHUNK_BYTES]})
 
-    async def finish(self) -> None:
-        """End the archive, and wait until the node has verified it and flushed it to disk."""
+    async def finish(self) -> Stream:
+        """End the archive, and return the stream to `commit` once the node has verified and flushed it."""
         await self._stream.send({"end": msgspec.to_builtins(self._checksum)})
         await expect(self._stream, "staged")
+        return self._stream
 
     async def commit(self) -> None:
         """Make the archive's files the content of the volume."""
-        await self._stream.send({"commit": True})
-        await expect(self._stream, "end")
+        await commit(self._stream)
+
+
+async def commit(stream: Stream) -> None:
+    """Have the node make the files that it has staged the content of the volume."""
+    await stream.send({"commit": True})
+    await expect(stream, "end")
 
 
 @asynccontextmanager
@@ -211,7 +217,7 @@ class _IncrementalCopy:
         await expect(self._receiver, "staged")
 
     async def commit(self) -> None:
-        await Import(self._receiver).commit()
+        await commit(self._receiver)
 
     async def _run(self, kind: vs.Pass) -> None:
         ends = (self._sender, self._receiver)

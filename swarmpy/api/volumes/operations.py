@@ -7,13 +7,20 @@ interrupted therefore needs no undoing: the agents drop what they staged, and th
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 
 from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.moves import Emit
 from swarmpy.model.commands import ForgetVolume, RecordVolume, UseReplica
 from swarmpy.model.compression import Decompressor
-from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, Unavailable
+from swarmpy.model.errors import (
+    AlreadyExists,
+    ClusterError,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    Unavailable,
+)
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
@@ -23,10 +30,11 @@ from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.affinity import shared_by
 from swarmpy.plan.volumes.copies import is_superseded, occupied_message
 from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
-from swarmpy.ports import ControlPlane
+from swarmpy.ports import ControlPlane, Stream
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import open_call
 from swarmpy.streams.kept_data import Kept, keep_volumes
+from swarmpy.streams.replacement import Part, Replacement
 from swarmpy.streams.volume_copy import Progress, expect, find_volumes, open_import, read_archive
 from swarmpy.streams.volume_lease import Lease
 from swarmpy.streams.volume_move import running_slots
@@ -103,24 +111,35 @@ class VolumeOperations:
         snapshot: bool = True,
     ) -> Kept:
         """Fill a volume from a tar archive, which may be compressed. Tasks stop only once it is staged."""
-        state = await self._control.read_state()
-        _check_replaceable(state, params.name, node, stop=stop)
+        _check_replaceable(await self._control.read_state(), params.name, node, stop=stop)
+        keeps = params.overwrite and snapshot
+        operation = Replacement(
+            self._control, self._control.open_stream, self._new_id(), "an import", keeps=keeps
+        )
+        try:
+            await operation.replace([Part(params.name, node, self._staged(params, node, archive, stop=stop))])
+        except ClusterError as error:
+            if not operation.written:
+                raise
+            outcome = f"{error.message}; the volume is either unchanged or wholly imported: import it again"
+            raise type(error)(". ".join([outcome, *operation.kept.notes])) from None
+        return operation.kept
+
+    @asynccontextmanager
+    async def _staged(
+        self, params: vs.ImportParams, node: Node, archive: AsyncIterator[bytes], *, stop: bool
+    ) -> AsyncIterator[Stream]:
         async with AsyncExitStack() as stack:
             try:
                 staged = await stack.enter_async_context(open_import(self._control.open_stream, node, params))
             except AlreadyExists:
+                state = await self._control.read_state()
                 raise AlreadyExists(occupied_message(state, [params.name], node.id, draining=False)) from None
             async for data in _decompressed(archive):
                 await staged.write(data)
-            await staged.finish()
+            stream = await staged.finish()
             _check_replaceable(await self._control.read_state(), params.name, node, stop=stop)
-            lease = self._lease((params.name,), [node], "an import")
-            await stack.enter_async_context(lease.held())
-            replaces = params.overwrite and snapshot
-            kept = await lease.keep_replaced(self._control.open_stream, node) if replaces else Kept()
-            await staged.commit()
-            await self._control.submit(RecordVolume(name=params.name, node_id=node.id))
-        return kept
+            yield stream
 
     async def remove(self, name: str, node: Node, *, force: bool = False, snapshot: bool = True) -> Kept:
         """Remove a volume that no task uses, and its record. Data that exists nowhere else needs `force`."""

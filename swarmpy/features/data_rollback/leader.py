@@ -1,8 +1,12 @@
-"""Carries out rollbacks with data. Each attempt reads all volumes again, so a new leader just begins one."""
+"""Carries out rollbacks with data, each as a `Replacement` of a stack's volumes.
+
+Each attempt reads all volumes again, so a new leader just begins one.
+"""
 
 import asyncio
 import logging
-from contextlib import AsyncExitStack, suppress
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -10,21 +14,18 @@ from swarmpy.features.data_rollback.plan import phases
 from swarmpy.features.snapshots.leader.restore_source import staged
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.manager.leader_loop import LeaderContext
-from swarmpy.model.commands import AdvanceData, RecordVolume
+from swarmpy.model.commands import AdvanceData
 from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
-from swarmpy.model.objects import Node, Release, ReleaseData, SnapshotScope, VolumeRestore
-from swarmpy.model.snapshots import is_path
+from swarmpy.model.objects import Release, ReleaseData, SnapshotScope, VolumeRestore
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.volumes import ImportParams
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle import halts
-from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.mounts import node_name, record_of
-from swarmpy.ports import Stream
 from swarmpy.streams import kept_data
+from swarmpy.streams.replacement import Part, Replacement
 from swarmpy.streams.task_group import TaskGroup
-from swarmpy.streams.volume_copy import expect
 from swarmpy.streams.volume_lease import Lease
 
 logger = logging.getLogger(__name__)
@@ -51,9 +52,13 @@ async def drive(leader: LeaderContext, restic: Restic) -> None:
                 await watch.wait()
 
 
-class _Rollback:
+class _Rollback(Replacement):
+    """Halts the whole stack instead of only the volumes' tasks, and stores its progress in the release."""
+
     def __init__(self, leader: LeaderContext, restic: Restic, release: Release) -> None:
         assert release.data is not None
+        keeps = not release.data.skips_snapshot
+        super().__init__(leader, leader.open_stream, release.id, "a rollback", keeps=keeps)
         self._leader = leader
         self._restic = restic
         self._release = release
@@ -66,6 +71,7 @@ class _Rollback:
                 await self._attempt()
             except ClusterError as error:
                 logger.warning("data not rolled back: stack=%r error=%r", self._release.stack, error.message)
+                self._data = self._marked()
                 with suppress(ClusterError):
                     await self._enter(phases.after_error(self._leader.state, self._data, error))
                 await asyncio.sleep(delay)
@@ -75,33 +81,21 @@ class _Rollback:
         await self._leader.submit(AdvanceData(id=self._release.id, data=data))
         self._data = data
 
+    def _marked(self) -> ReleaseData:
+        volumes = (replace(one, written=(one.name, one.target) in self.written) for one in self._data.volumes)
+        return replace(self._data, volumes=tuple(volumes))
+
     async def _attempt(self) -> None:
         self._data = phases.relocated(self._leader.state, self._data)
-        restores = phases.due(self._leader.state, self._data)
-        async with AsyncExitStack() as stack:
-            streams = [await self._stage(stack, restore) for restore in restores]
-            if self._data.phase == "reading":
-                await self._enter(replace(self._data, phase="stopping"))
-            leases = await self._stop(stack, restores)
-            if self._data.phase == "stopping":
-                await self._enter(replace(self._data, phase="replacing", kept=await self._keep()))
-            for restore, stream in zip(restores, streams, strict=True):
-                await leases[restore.target].confirm()
-                await self._commit(restore, stream)
-            if self._data.phase == "undoing":
-                await self._enter(replace(self._data, phase="failed"))
-            else:
-                await self._enter(replace(self._data, phase="done", error=""))
-                logger.info("data rolled back: stack=%r volumes=%d", self._release.stack, len(restores))
+        self.written = {(one.name, one.target) for one in self._data.volumes if one.written}
+        await self.replace([self._part(restore) for restore in phases.due(self._leader.state, self._data)])
 
-    def _node(self, node_id: str) -> Node:
-        node = self._leader.state.nodes.get(node_id)
+    def _part(self, restore: VolumeRestore) -> Part:
+        state = self._leader.state
+        node = state.nodes.get(restore.target)
         if node is None or not is_reachable(node):
-            raise Unavailable(f"node {node_name(self._leader.state, node_id)} is down")
-        return node
-
-    async def _stage(self, stack: AsyncExitStack, restore: VolumeRestore) -> Stream:
-        record = record_of(self._leader.state, restore.name, restore.target)
+            raise Unavailable(f"node {node_name(state, restore.target)} is down")
+        record = record_of(state, restore.name, restore.target)
         target = ImportParams(
             name=restore.name,
             overwrite=True,
@@ -109,11 +103,12 @@ class _Rollback:
             options=record.options if record else {},
             size=restore.total,
         )
-        staging = staged(self._leader, self._restic, self._node(restore.target), restore, target)
-        return await stack.enter_async_context(staging)
+        return Part(restore.name, node, staged(self._leader, self._restic, node, restore, target))
 
-    async def _stop(self, stack: AsyncExitStack, restores: list[VolumeRestore]) -> dict[str, Lease]:
-        """Wait until the halted services have stopped, and hold the volumes against any other task."""
+    async def _before_holds(self) -> None:
+        """Halt the services, and wait until they have stopped."""
+        if self._data.phase == "reading":
+            await self._enter(replace(self._data, phase="stopping"))
         tasks = halts.unstopped_tasks(self._leader.state, self._release.id)
         grace = max((task.view.container.stop_grace_period or 0 for task in tasks), default=0)
         try:
@@ -123,19 +118,11 @@ class _Rollback:
                 )
         except TimeoutError:
             raise Unavailable("its tasks have not stopped: see 'swarmpy stack ps'") from None
-        leases = {}
-        for node_id in sorted({restore.target for restore in restores}):
-            names = tuple(restore.name for restore in restores if restore.target == node_id)
-            leases[node_id] = Lease(
-                self._leader, self._release.id, names, [self._node(node_id)], "a rollback"
-            )
-            await stack.enter_async_context(leases[node_id].held())
-        return leases
 
-    async def _keep(self) -> tuple[VolumeRestore, ...]:
-        """Take a snapshot of the present data, and return the restores that would put it back."""
-        if self._data.skips_snapshot:
-            return ()
+    async def _keep(self, parts: Sequence[Part], leases: Mapping[str, Lease]) -> None:
+        """Keep all volumes in one snapshot, even empty ones, and store the restores that put them back."""
+        if self._data.phase != "stopping":
+            return
         labels = {(one.name, one.target): one.labels for one in self._data.volumes}
         scope = SnapshotScope(
             reason="replaced", stack=self._release.stack, release=self._release.number, volumes=tuple(labels)
@@ -143,7 +130,7 @@ class _Rollback:
         kept = await kept_data.keep(self._leader, scope)
         if kept.warnings:
             raise FailedPrecondition(f"{kept.warnings[-1]}. Use --no-snapshot to replace that data for good")
-        return tuple(
+        restores = tuple(
             VolumeRestore(
                 id=self._release.id,
                 snapshot=one.restic_id,
@@ -156,17 +143,15 @@ class _Rollback:
             )
             for one in kept.volumes
         )
+        await self._enter(replace(self._data, phase="replacing", kept=restores))
 
-    async def _commit(self, restore: VolumeRestore, stream: Stream) -> None:
-        before = self._data
-        marked = (replace(one, written=True) if one == restore else one for one in before.volumes)
-        await self._enter(replace(before, volumes=tuple(marked)))
-        try:
-            await stream.send({"commit": True})
-            await expect(stream, "end")
-        except FailedPrecondition:
-            if not is_path(restore.name) and not replicas.active(self._leader.state, restore.name):
-                self._data = before  # a plain volume is replaced by one rename, which has not happened
-            raise
-        if not is_path(restore.name):
-            await self._leader.submit(RecordVolume(name=restore.name, node_id=restore.target))
+    async def _store_written(self) -> None:
+        phase = "replacing" if self._data.phase == "stopping" else self._data.phase
+        await self._enter(replace(self._marked(), phase=phase))
+
+    async def _finish(self) -> None:
+        if self._data.phase == "undoing":
+            await self._enter(replace(self._data, phase="failed"))
+            return
+        await self._enter(replace(self._data, phase="done", error=""))
+        logger.info("data rolled back: stack=%r volumes=%d", self._release.stack, len(self._data.volumes))

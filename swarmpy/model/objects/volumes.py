@@ -105,6 +105,13 @@ class VolumeRestore(StrictStruct, frozen=True, kw_only=True):
     """The number of the target's local copy, if that is read because the snapshot is not stored."""
 
 
+class PastRestore(StrictStruct, frozen=True, kw_only=True, gc=False):
+    """When a restore ended (cluster time, ns), and when the snapshot that it read was taken."""
+
+    at: int
+    taken_at: int
+
+
 class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """What the cluster knows about a named volume on one node. The Engine knows whether it still exists."""
 
@@ -150,6 +157,7 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """Whether it has disappeared from its node's Engine, with data that tasks need."""
     kept_for: ImageVolume | None = None
     """Set if only an image declares it; see plan/volumes/kept.py."""
+    last_restore: PastRestore | None = None
 
 
 BindContent = Literal["unknown", "empty", "filled", "network", "special"]
@@ -170,3 +178,4 @@ class BindSource(Object, frozen=True, kw_only=True, tag="bind-source"):
     """Tells copies apart. Like `content`, it is from the last survey."""
     restored_by: str = ""
     """The ID of the last `VolumeRestore` that filled it."""
+    last_restore: PastRestore | None = None

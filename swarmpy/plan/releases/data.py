@@ -6,7 +6,8 @@ from collections.abc import Collection, Iterator
 from swarmpy.model import storage
 from swarmpy.model.images import repository_of
 from swarmpy.model.labels import cron
-from swarmpy.model.objects import Release, ReleaseSpec, Service, Task
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import BindSource, Release, ReleaseSpec, Service, Task, Volume
 from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.lookup import needs
 from swarmpy.plan.problem_types import DAY
@@ -159,13 +160,28 @@ def way_back(state: ClusterState, release: Release, now: int = 0) -> str:
 
 
 def is_undone(state: ClusterState, job: Service) -> bool:
-    """Return whether the stack's data has returned to a release before the job's last run."""
+    """Return whether a rollback or a restore has returned the job's data to before its last run."""
     releases = history.releases_of(state, history.stack_of(job))
     rollbacks = [item for item in releases if item.data and item.data.phase == "done"]
     if not rollbacks or rollbacks[-1].created_at < job.last_execution:
-        return False
+        return _was_restored(state, job, job.last_execution)
     restored = (item.specs for item in releases if item.number == rollbacks[-1].restores)
-    return specs.of_service(state, job).id not in next(restored, ())
+    is_rolled_back = specs.of_service(state, job).id not in next(restored, ())
+    return is_rolled_back or _was_restored(state, job, rollbacks[-1].created_at)
+
+
+def _was_restored(state: ClusterState, job: Service, since: int) -> bool:
+    """Return whether the job, or a service that it depends on, has since got data from before its run."""
+    services = needs.closure(job, lambda one: needs.declared(state, one))
+    if not services:
+        services = [one for one in needs.needed(state, job) if any(map(is_database, state.tasks_of(one.id)))]
+    names = {job.name, *(service.name for service in services)}
+    ends = (task.status.at for task in state.tasks_of(job.id) if task.status.state == TaskState.COMPLETE)
+    ended_at = max([job.last_execution, *ends])
+    copies: list[Volume | BindSource] = [*state.volumes, *state.bind_sources]
+    used = (one for one in copies if any(user.service in names for user in one.users))
+    restores = filter(None, (one.last_restore for one in used))
+    return any(one.at > since and one.taken_at < ended_at for one in restores)
 
 
 def changes_since(state: ClusterState, services: Collection[str], time: int) -> Iterator[str]:

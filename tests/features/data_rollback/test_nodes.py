@@ -1,17 +1,12 @@
-"""Rollbacks with data on whole nodes in virtual time. The two services write their image's tag all the time."""
+"""Rollbacks with data on whole nodes in virtual time."""
 
 import asyncio
-import itertools
-import json
 import re
 from functools import partial
 
 import pytest
 
-from swarmpy.api.context import ApiContext
-from swarmpy.api.resources.services import ServicesApi
 from swarmpy.api.volumes.operations import VolumeOperations
-from swarmpy.features.data_rollback.api import Body, DataRollbackApi
 from swarmpy.features.data_rollback.plan.choice import choose_releases
 from swarmpy.features.history.plan.actions import action_events
 from swarmpy.features.snapshots.plan.selection import ROLLING_BACK
@@ -23,6 +18,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.ids import derive_id
+from swarmpy.model.labels import dependencies
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Release, Snapshot, VolumeRestore
 from swarmpy.plan.access.admission import admit_step
@@ -31,126 +27,9 @@ from swarmpy.plan.problem_types import DAY, Facts
 from swarmpy.plan.releases import history
 from swarmpy.plan.releases.data import changes_since, way_back
 from swarmpy.plan.restore import restore as restore_state
-from swarmpy.ports import VolumeError
 from swarmpy.ports.audit import current_caller
-from swarmpy.sim.fakes import volumes as fake_volumes
-from swarmpy.sim.fakes.snapshots.restic import frozen_containers
+from tests.features.data_rollback.shop import HOMES, SERVICES, Shop, slow_commits
 from tests.features.rules import RULES
-from tests.features.snapshots.stack_specs import spec_of
-from tests.node.cluster_harness import ClusterHarness
-
-HOMES = {"data": "w1", "files": "w2"}
-SERVICES = {"shop_db": "data", "shop_web": "files", "shop_front": ""}
-MANAGERS = ("m1", "m2", "m3")
-
-
-class Shop(ClusterHarness):
-    def __init__(self, monkeypatch):
-        super().__init__(managers=3, workers=2)
-        self.monkeypatch = monkeypatch
-        self.stage.restic.restore = self._restore
-        self.written = dict.fromkeys(HOMES, b"")
-        """Each volume's content after the last write of version 2."""
-        self.is_watching = False
-        self.ids = itertools.count()
-
-    async def _restore(self, _repository, snapshot, target):
-        await asyncio.sleep(1)
-        stagings = (one for box in self.stage.machines.values() for one in box.volumes.staging)
-        next(one for one in stagings if one.path == target).data = self.stage.restic.files[snapshot]
-
-    def content(self):
-        return {name: self.box(node).volumes.content.get(name, b"") for name, node in HOMES.items()}
-
-    def containers(self):
-        """Yield each container of the shop that is running, with its machine and its image's tag."""
-        for box in self.stage.machines.values():
-            for key, one in box.dockerd.containers.items():
-                is_running = one.state == "running" and key not in frozen_containers(box.program_state)
-                if is_running and "shop_" in str(one.config):
-                    yield box, one, b"2" if "web:2" in str(one.config) else b"1"
-
-    async def _write(self):
-        while True:
-            await asyncio.sleep(0.05)
-            for box, container, tag in self.containers():
-                if self.is_watching:  # no version runs on any of the other's data
-                    assert {b"2" in text for text in self.content().values()} == {tag == b"2"}
-                for name in container.written_volumes:
-                    box.volumes.content[name] += tag
-                    if tag == b"2":
-                        self.written[name] = box.volumes.content[name]
-
-    @property
-    def leader(self):
-        return next(name for name in MANAGERS if self.box(name).is_leader())
-
-    async def call(self, work):
-        box = self.box(self.server)
-        new_id = lambda _: derive_id("request", next(self.ids))  # noqa: E731
-        context = ApiContext(self.node(self.server), None, box.clock, None, lambda _: None, lambda: RULES)
-        self.monkeypatch.setattr(ApiContext, "new_id", new_id)
-        return await self.stage.loop.spawn(box.process, work(context))
-
-    async def state(self):
-        return await self.on(self.server, self.control(self.server).read_state)
-
-    async def latest(self):
-        return history.latest(await self.state(), "shop")
-
-    async def submit(self, name, pid, image, **options):
-        volume = SERVICES.get(name, options.pop("volume", ""))
-        spec = json.loads(spec_of(name, image, volume=volume, **options))
-        spec["TaskTemplate"]["Placement"] = {"Constraints": [f"node.hostname=={HOMES.get(volume, 'w2')}"]}
-        command = c.CreateService(id=derive_id(name), spec=json.dumps(spec))
-        if old := (await self.state()).service_named(name):
-            command = c.UpdateService(service=old.id, version=old.version, spec=json.dumps(spec))
-
-        async def request(context):
-            current_caller.set(Caller(uid=0, pid=pid))
-            await ServicesApi(context)._submit_spec(command)
-
-        await self.call(request)
-
-    async def deploy(self, version):
-        for name in SERVICES:
-            await self.submit(name, version, f"web:{version}")
-        await self.ended()
-
-    async def ended(self):
-        async with asyncio.timeout(300):
-            while (release := await self.latest()).state == "running":
-                await asyncio.sleep(0.5)
-        await self.until(lambda: len(list(self.containers())) >= len(SERVICES), 90)
-        await asyncio.sleep(2)
-        return release
-
-    async def roll_back(self, *, dry_run=False, **fields):
-        async def request(context):
-            api = DataRollbackApi(context, lambda: self.stage.restic.in_cluster(context.control))
-            return (await api.start("shop", Body(**fields), dry_run=dry_run))[1]
-
-        return await self.call(request)
-
-    def after_two_releases(self, scenario):
-        async def main():
-            self.server = next(name for name in MANAGERS if name != self.leader)
-            writing = asyncio.create_task(self._write())
-            await self.deploy(1)
-            self.early = self.content()
-            await self.deploy(2)
-            self.is_watching = True
-            await scenario()
-            assert not writing.done(), writing.exception()
-            writing.cancel()
-
-        self.run(main)
-
-    def assert_version(self, tag):
-        assert [one for _, _, one in self.containers()] == [tag] * len(SERVICES)
-        for name, data in self.content().items():
-            assert data.startswith(self.early[name] if tag == b"1" else self.written[name])
-            assert (b"2" in data) == (tag == b"2")
 
 
 @pytest.fixture
@@ -194,19 +73,6 @@ def test_a_service_that_failed_in_the_release_before_the_migration_gets_its_last
         assert "service shop_front failed in release 3, so it returns to release 2" in reply["data"]["notes"]
 
     shop.after_two_releases(scenario)
-
-
-def slow_commits(monkeypatch, fails=lambda _name: False):
-    commit = fake_volumes._Staging.commit
-
-    async def slowly(self, target):
-        await asyncio.sleep(0.5)
-        if fails(target.name):
-            raise VolumeError("Input/output error")
-        await commit(self, target)
-        await asyncio.sleep(0.5)
-
-    monkeypatch.setattr(fake_volumes._Staging, "commit", slowly)
 
 
 MOMENTS = {
@@ -585,5 +451,45 @@ def test_after_a_change_of_only_a_variable_the_release_must_be_named(shop):
         await shop.roll_back(to=1)
         await shop.ended()
         shop.assert_version(b"1")
+
+    shop.after_two_releases(scenario)
+
+
+@pytest.mark.parametrize("use", ["mounts", "depends", "neither"])
+def test_a_job_runs_again_after_a_restore_of_its_data_from_before_it(shop, use):
+    async def runs_again():
+        state = await shop.state()
+        stack = Stack("shop", services=((state.service_named("shop_migrate").spec, ""),))
+        draft = Draft(state.at, state, stack, "seed", partial(admit_step, RULES))
+        services.deploy(draft, {})
+        return draft.steps[0].action == "update"
+
+    async def finish_job():
+        await asyncio.sleep(10)
+        box, job, _ = next(one for one in shop.containers() if "migrate" in str(one[1].config))
+        box.dockerd.exit_container(job, 0)
+        await shop.ended()
+
+    async def scenario():
+        shop.is_watching = False
+        before = await shop.snapshot()
+        options = {
+            "mounts": {"volume": "data"},
+            "depends": {"labels": {dependencies.LABEL: "shop_db:started"}},
+            "neither": {},
+        }
+        await shop.submit("shop_migrate", 3, "migrate:3", job=True, **options[use])
+        await finish_job()
+        after = await shop.snapshot()
+        await shop.restore("files", before)
+        assert not await runs_again()
+        await shop.restore("data", before)
+        assert await runs_again() == (use != "neither")
+        await shop.restore("data", after)
+        assert not await runs_again()
+        await shop.restore("data", before)
+        await shop.submit("shop_migrate", 4, "migrate:4", job=True, **options[use])
+        await finish_job()
+        assert not await runs_again()
 
     shop.after_two_releases(scenario)

@@ -8,9 +8,9 @@ from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, Restic, ResticError
 from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
 from swarmpy.model.commands import RestoreVolumes
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, error_from_name
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable, error_from_name
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Repository, Volume
+from swarmpy.model.objects import Repository, Volume, VolumeRestore
 from swarmpy.model.snapshots import REPLACED, Manifest, ResticSnapshot, erased_ids, host_of
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.volume_lifecycle.moves import next_tasks
@@ -126,31 +126,15 @@ def _named_manifest(error: IncompleteListingError, cluster_id: str, at: int | No
 
 async def run_request(control: ControlPlane, commands: Sequence[RestoreVolumes], emit: Emit) -> None:
     """Submit a request's restores in turn, and return once their tasks run. One that is submitted does not
-    depend on this. Raises ClusterError.
+    depend on this. Raises ClusterError, which says whether the data has changed.
     """
-    restore_id = next(iter(commands[0].restores.values())).id
-    before = await control.read_state()
-    expected = 0
-    shown = set[tuple[str, str, int]]()
-    for command in commands:
-        await control.submit(command)
-        state = await control.read_state()
-        while pending := [item for item in state.restoring_volumes() if restore_of(item).id == restore_id]:
-            for volume in pending:
-                await _show(state, volume, shown, emit)
-            state = await control.wait_changed(state.version, timeout=POLL_INTERVAL)  # outlasts an election
-        restored = [item for item in state.volumes if item.restored_by == restore_id]
-        paths = (item for item in state.bind_sources if item.restored_by == restore_id)
-        restored += [new_volume(state, item.path, item.node_id) for item in paths]
-        expected += len(command.restores)
-        if len(restored) < expected:
-            raise FailedPrecondition(f"the restore of volume {', '.join(command.restores)} was cancelled")
+    follower = _Follower(control, await control.read_state(), emit)
+    restored = [volume for command in commands for volume in await follower.follow(command)]
+    state = follower.state
     names = tuple(sorted(item.name for item in restored))
     node_id = restored[0].node_id
     node = node_name(state, node_id)
     await emit({"message": f"Restored volume {', '.join(names)} on {node}"})
-    for line in ways_back_since(before, state, names):
-        await emit({"message": line})
     for volume in restored:
         if warning := idle_warning(state, volume):
             await emit({"warning": warning})
@@ -167,16 +151,79 @@ def _live_slots(state: ClusterState, names: tuple[str, ...], node_id: str) -> in
     return sum(user_of(task) in live for task in next_tasks(state, names, node_id))
 
 
-async def _show(state: ClusterState, volume: Volume, shown: set[tuple[str, str, int]], emit: Emit) -> None:
-    """Emit what is not in `shown` yet. Raises ClusterError if the restore has failed."""
-    restore = restore_of(volume)
-    if restore.phase == "failed":
-        raise error_from_name(restore.error_code, restore.error)
-    if restore.phase == "copying" and not any(key == volume.id for key, _, _ in shown):
-        taken = short_time(restore.taken_at)
-        node = node_name(state, restore.target)
-        await emit({"message": f"Restoring volume {restore.name} as of {taken} on {node}"})
-    if restore.phase == "copying" and (step := (volume.id, restore.phase, restore.copied)) not in shown:
-        shown.add(step)
+class _Follower:
+    """Shows the progress of one request, and each volume's way back before its data changes."""
+
+    def __init__(self, control: ControlPlane, state: ClusterState, emit: Emit) -> None:
+        self._control = control
+        self._emit = emit
+        self._before = state
+        self.state = state
+        self._copied: dict[str, int] = {}
+        """The bytes that were last shown, by volume ID."""
+        self._changed: set[str] = set()
+        """The names of the volumes whose data was replaced, or is about to be."""
+        self._restored: dict[str, Volume] = {}
+
+    async def follow(self, command: RestoreVolumes) -> list[Volume]:
+        """Submit the command, and return its volumes once they are restored. Raises ClusterError."""
+        restore_id = next(iter(command.restores.values())).id
+        earlier = set(self._restored)
+        await self._control.submit(command)
+        self.state = await self._read_state()
+        while pending := await self._show(restore_id):
+            for restore in (one for one in pending if one.error):
+                outcome = "" if restore.written else f". {self._outcome(restore.name)}"
+                raise error_from_name(restore.error_code, restore.error + outcome)
+            self.state = await self._control.wait_changed(self.state.version, timeout=POLL_INTERVAL)
+        restored = [volume for key, volume in self._restored.items() if key not in earlier]
+        if len(restored) < len(command.restores):
+            names = ", ".join(sorted(command.restores.keys() - {volume.name for volume in restored}))
+            outcome = "" if self._changed.issuperset(command.restores) else f". {self._outcome(names)}"
+            raise FailedPrecondition(f"the restore of volume {names} was cancelled{outcome}")
+        return restored
+
+    async def _read_state(self) -> ClusterState:
+        """Without a leader, go on with this manager's own state, which has the command."""
+        try:
+            return await self._control.read_state()
+        except Unavailable:
+            await self._emit({"message": "Waiting for the cluster to have a leader. The restore continues."})
+            return await self._control.wait_changed(self.state.version, timeout=POLL_INTERVAL)
+
+    def _outcome(self, name: str) -> str:
+        outcome = f"The data of volume {name} has not changed"
+        if others := sorted(volume.name for volume in self._restored.values()):
+            outcome += f", but {', '.join(others)} was restored"
+        return outcome
+
+    async def _show(self, restore_id: str) -> list[VolumeRestore]:
+        """Emit what is new, and return the restores that have not succeeded yet."""
+        state = self.state
+        paths = (item for item in state.bind_sources if item.restored_by == restore_id)
+        restored = [item for item in state.volumes if item.restored_by == restore_id]
+        restored += [new_volume(state, item.path, item.node_id) for item in paths]
+        self._restored |= {item.id: item for item in restored}
+        pending = [item for item in state.restoring_volumes() if restore_of(item).id == restore_id]
+        for volume in pending:
+            await self._show_progress(volume)
+        restores = list(map(restore_of, pending))
+        changed = {one.name for one in restored} | {one.name for one in restores if one.written}
+        for line in ways_back_since(self._before, state, changed - self._changed):
+            await self._emit({"message": line})
+        self._changed |= changed
+        return restores
+
+    async def _show_progress(self, volume: Volume) -> None:
+        restore = restore_of(volume)
+        if restore.phase != "copying" or self._copied.get(volume.id) == restore.copied:
+            return
+        if volume.id not in self._copied:
+            taken = short_time(restore.taken_at)
+            node = node_name(self.state, restore.target)
+            await self._emit({"message": f"Restoring volume {restore.name} as of {taken} on {node}"})
+        self._copied[volume.id] = restore.copied
         if restore.copied:
-            await emit({"volume": restore.name, "bytes": restore.copied, "total": restore.total or None})
+            await self._emit(
+                {"volume": restore.name, "bytes": restore.copied, "total": restore.total or None}
+            )

@@ -1,7 +1,7 @@
 """Carries out the restores in the cluster state; see features/snapshots/plan/restore_planner.py.
 
-The target reads the snapshot into staging space, and the volume is held only to rename that into place. An
-attempt that is interrupted therefore needs no undoing, and a new leader starts it again.
+Each is a `Replacement` of one volume, which a new leader starts again. Once the volume is held, its tasks
+wait until the restore ends, so the snapshot of the replaced data stays complete whatever interrupts it.
 """
 
 import asyncio
@@ -17,36 +17,35 @@ from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.snapshots.streams.nodes import has_data
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceRestores, ReportRestore
-from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable
-from swarmpy.model.objects import Node, RestorePhase, Volume
-from swarmpy.model.snapshots import is_path
+from swarmpy.model.errors import AlreadyExists, ClusterError, Unavailable
+from swarmpy.model.objects import RestorePhase, Volume
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import volumes as vs
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.restores import restore_of
-from swarmpy.ports import Stream
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.replacement import Part, Replacement
 from swarmpy.streams.task_group import TaskGroup
-from swarmpy.streams.volume_copy import expect
-from swarmpy.streams.volume_lease import Lease
 
 logger = logging.getLogger(__name__)
 
 MIN_INTERVAL = 0.25
 """Minimum seconds between plans, which bounds their cost while a restore waits for a node."""
-_UNCERTAIN = "; the volume there is either unchanged or wholly restored"
-_UNFINISHED = "; it may be partly restored, so its tasks wait while the cluster tries again"
 
 
-class _Attempt:
+class _Attempt(Replacement):
     """One attempt to restore a volume on its target."""
 
     def __init__(self, leader: LeaderContext, restic: Restic, volume: Volume) -> None:
+        self.status = restore_of(volume)
+        keeps = self.status.overwrite and not self.status.skips_snapshot
+        super().__init__(leader, leader.open_stream, self.status.id, "a restore", keeps=keeps)
         self._leader = leader
         self._restic = restic
         self._volume = volume
-        self.status = restore_of(volume)
+        if self.status.written:
+            self.written.add((self.status.name, self.status.target))
 
     async def run(self) -> None:
         """Carry the restore out, or record why it failed."""
@@ -60,8 +59,7 @@ class _Attempt:
             )
             self.status = replace(self.status, error_code=type(error).__name__)
             with suppress(ClusterError):  # cancelled, or left to the next leader
-                outlook = _UNFINISHED if is_path(self.status.name) else _UNCERTAIN
-                await self._enter("failed", error=error.message + (outlook if self.status.written else ""))
+                await self._enter("failed", error=error.message)
         else:
             logger.info("volume restored: volume=%s node=%s snapshot=%s", *fields)
 
@@ -69,7 +67,7 @@ class _Attempt:
         status = self.status
         node = state.nodes.get(self.status.target)
         if node is None or not is_reachable(node):
-            raise Unavailable(f"node {node_name(state, status.target)} is down: choose another node")
+            raise Unavailable(f"node {node_name(state, status.target)} is down")
         target = vs.ImportParams(
             name=status.name,
             overwrite=status.overwrite or status.written,
@@ -82,8 +80,8 @@ class _Attempt:
                 self._leader.open_stream, node, status.name
             ):
                 raise AlreadyExists(status.name)  # its snapshots may have been lost with the managers
-            async with staged(self._leader, self._restic, node, status, target, self._report) as stream:
-                await self._commit(stream, node)
+            staging = staged(self._leader, self._restic, node, status, target, self._report)
+            await self.replace([Part(status.name, node, staging)])
         except AlreadyExists:
             advice = "use --overwrite to replace it, or --as NAME" if status.requested else "remove it"
             raise AlreadyExists(
@@ -94,31 +92,15 @@ class _Attempt:
         if (self.status.phase, self.status.copied) != ("copying", size):
             await self._enter("copying", copied=size)
 
-    async def _commit(self, stream: Stream, node: Node) -> None:
-        """Hold the volume, have the node put the staged data in place, and record the restore.
+    async def _store_written(self) -> None:
+        await self._enter("committing")
 
-        Every attempt has the same holder, so that it need not wait for an earlier leader's hold to end.
-        """
-        lease = Lease(self._leader, self.status.id, (self.status.name,), [node], "a restore")
-        async with lease.held():
-            if self.status.overwrite and not self.status.skips_snapshot:
-                await lease.keep_replaced(self._leader.open_stream, node)
-            written = self.status.written
-            await self._enter("committing")
-            try:
-                await lease.confirm()
-                await stream.send({"commit": True})
-                await expect(stream, "end")
-            except AlreadyExists, FailedPrecondition:  # refused, so what is there is somebody else's
-                self.status = replace(self.status, written=written)
-                raise
-            await self._leader.submit(
-                ReportRestore(volume=self._volume.id, restore=self.status, holder=lease.holder)
-            )
+    async def _record(self, part: Part) -> None:
+        report = ReportRestore(volume=self._volume.id, restore=self.status, holder=self._holder)
+        await self._leader.submit(report)
 
     async def _enter(self, phase: RestorePhase, *, copied: int = 0, error: str = "") -> None:
-        written = self.status.written or phase == "committing"
-        status = replace(self.status, phase=phase, copied=copied, error=error, written=written)
+        status = replace(self.status, phase=phase, copied=copied, error=error, written=bool(self.written))
         await self._leader.submit(ReportRestore(volume=self._volume.id, restore=status))
         self.status = status
 

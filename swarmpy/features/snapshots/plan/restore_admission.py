@@ -12,11 +12,13 @@ from swarmpy.model.commands import (
 )
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarmpy.model.objects import Volume
+from swarmpy.model.objects.volumes import PastRestore
 from swarmpy.model.snapshots import is_path
 from swarmpy.plan.admission.cluster import require_node
 from swarmpy.plan.admission.volume.commands import require_hold
 from swarmpy.plan.admission.volume.moves import MAX_TEXT
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volumes import binds, replicas
 from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
@@ -42,7 +44,7 @@ def _admit_report(now: int, state: ClusterState, command: ReportRestore) -> Admi
     if not command.holder:
         return [_report(now, state, command)], Result()
     require_hold(now, state, command.restore.name, command.restore.target, command.holder)
-    return complete(state, command), Result()
+    return complete(now, state, command), Result()
 
 
 def _request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Change]:
@@ -153,18 +155,25 @@ def _report(now: int, state: ClusterState, command: ReportRestore) -> Change:
         )
     since = restore_of(volume).since if restore_of(volume).phase == report.phase else now
     reported = replace(report, since=since, error=report.error[:MAX_TEXT])
-    if report.phase == "failed" and report.written and is_path(volume.name):
-        reported = replace(reported, requested=False)  # so that its tasks wait until an attempt has finished
+    if report.phase == "failed" and report.written:
+        outlook = "the volume there is either unchanged or wholly restored"
+        is_interrupted = in_place and report.overwrite and report.error_code != FailedPrecondition.__name__
+        if is_interrupted or is_path(volume.name) or not restore_of(volume).requested:
+            outlook = "its data is being replaced, so its tasks wait until the cluster has finished that"
+            reported = replace(reported, requested=False)
+        reported = replace(reported, error=f"{reported.error}; {outlook}")
     return Put(replace(volume, restore=reported), f"its restore is {report.phase}")
 
 
-def complete(state: ClusterState, command: ReportRestore) -> list[Change]:
+def complete(now: int, state: ClusterState, command: ReportRestore) -> list[Change]:
     """Hand the volume's users to the restored copy, and end its hold. What they had is left behind, so that
     a node that returns with it neither gets their tasks nor loses the data. Raises ClusterError.
     """
     old = _reported(state, command)
     restore = command.restore
     new = state.volume_on(restore.name, restore.target) or new_volume(state, restore.name, restore.target)
+    if gate_is_open(state):
+        new = replace(new, last_restore=PastRestore(at=now, taken_at=restore.taken_at))
     if is_path(new.name):
         return _complete_bind(state, old, new, restore.id)
     users = tuple(sorted({*old.users, *new.users}))
@@ -217,6 +226,7 @@ def _complete_bind(state: ClusterState, old: Volume, new: Volume, restore_id: st
     cause = f"{new.name} was restored on node {new.node_name}"
     users = tuple(sorted({*old.users, *new.users}))
     restored = replace(binds.new_record(state, new.name, new.node_id), users=users, restored_by=restore_id)
+    restored = replace(restored, last_restore=new.last_restore)
     left = (one for one in state.bind_sources_at(old.name) if one.node_id == old.node_id != new.node_id)
     changes: list[Change] = [Put(one, cause) for one in (restored, *(replace(one, users=()) for one in left))]
     return [*changes, *(Delete("volume", key, cause) for key in sorted({old.id, new.id}))]

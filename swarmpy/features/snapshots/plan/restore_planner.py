@@ -123,7 +123,10 @@ def _retried(now: int, state: ClusterState, volume: Volume) -> VolumeRestore | N
     restore = restore_of(volume)
     again = replace(restore, phase="queued", since=now, copied=0)
     has_returned = restore.target != volume.node_id and is_reachable(state.nodes.get(volume.node_id))
-    if not is_reachable(state.nodes.get(restore.target)) or (has_returned and not restore.written):
+    is_unfinished = restore.written and restore.overwrite and restore.target == volume.node_id
+    is_awaited = is_unfinished and restore.target in state.nodes
+    is_lost = not is_reachable(state.nodes.get(restore.target)) and not is_awaited
+    if is_lost or (has_returned and not restore.written):
         return replace(again, target="", written=False)
     if _due(restore) > now:
         return None

@@ -132,6 +132,7 @@ def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[
             unwritten=old.unwritten,
             single_writers=old.single_writers,
             kept_for=old.kept_for,
+            last_restore=old.last_restore,
             missing=False,
         )
         stale = replace(
