@@ -64,6 +64,8 @@ DEFAULT_DIRECTORIES = {
     "InfluxDB": "/var/lib/influxdb2",
 }
 """Where the official images keep their data, for messages."""
+MARKER_FILES = frozenset({"PG_VERSION", "WiredTiger", "aria_log_control", "data.mdb", "ibdata1"})
+"""Files by which a database's directory is recognized."""
 SQLITE_HEADER = b"SQLite format 3\0"
 SQLITE_SUFFIXES = (".db", ".db3", ".s3db", ".sl3", ".sqlite", ".sqlite3", ".sqlitedb")
 

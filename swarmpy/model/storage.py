@@ -38,6 +38,19 @@ def is_node_local(driver: str, options: Mapping[str, str]) -> bool:
     return driver == "local" and not has_server and file_system not in _NETWORK_TYPES | MEMORY_TYPES
 
 
+def bound_path(options: Mapping[str, str]) -> str:
+    """Return the host folder that a local volume with these options is bound to, or ""."""
+    device = options.get("device", "")
+    is_bound = not {"bind", "rbind"}.isdisjoint(options.get("o", "").split(","))
+    is_folder = is_bound and device.startswith("/") and is_node_local("local", options)
+    return posixpath.normpath(device) if is_folder else ""
+
+
+def is_data_directory(target: str) -> bool:
+    """Return whether a mount is where the common databases keep their data."""
+    return _is_under(target, databases.DATA_DIRECTORIES)
+
+
 def is_system_path(source: str) -> bool:
     """Return whether a bind source belongs to each node's own system. Many are mounted without `:ro`."""
     return posixpath.normpath(source) in _HOST_PATHS or _is_under(source, _HOST_TREES)
@@ -78,7 +91,7 @@ def needs_own_copies(repository: str, mount_targets: Iterable[str]) -> bool:
     """
     if databases.of_image(repository) or repository.rpartition("/")[2] in databases.OTHER_STORES:
         return True
-    return any(_is_under(target, databases.DATA_DIRECTORIES) for target in mount_targets)
+    return any(map(is_data_directory, mount_targets))
 
 
 def _is_under(path: str, trees: Iterable[str]) -> bool:

@@ -17,6 +17,7 @@ from swarmpy.model.ids import SHORT_ID_LENGTH, derive_id
 from swarmpy.model.labels.snapshots import RELEASE_LABEL
 from swarmpy.model.objects import Node, Snapshot, SnapshotScope, VolumeSnapshot
 from swarmpy.model.snapshots import is_path
+from swarmpy.model.storage import bound_path
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases import history, local_copies
@@ -107,6 +108,8 @@ async def keep_volumes(
     volumes = tuple(name for name in names if not is_path(name))
     found = await find_volumes(open_stream, node, survey=volumes) if volumes else []
     filled = [one.name for one in found if one.on_disk and not one.empty]
+    if reason == "replaced":  # the removal of a bound volume leaves its folder
+        filled += (one.name for one in found if bound_path(one.options))
     keys = tuple((name, node.id) for name in names if is_path(name) or name in filled)
     return await keep(control, SnapshotScope(reason=reason, volumes=keys)) if keys else Kept()
 

@@ -29,6 +29,10 @@ class Outsider:
         )
         return labs.node_command(self._lab, self._lab.node(CLIENT), ["env", "-i", *variables, *words])
 
+    def command(self, *words: str) -> list[str]:
+        """Return the command line that runs the swarmpy CLI on the client."""
+        return self._command(*SWARMPY, *words)
+
     def run(self, *words: str, code: int = 0, stdin: str = "") -> CommandResult:
         done = subprocess.run(
             self._command(*words),

@@ -22,9 +22,9 @@ from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.model.commands import StartRelease
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Release, ReleaseData
-from swarmpy.model.snapshots import Manifest, erased_ids, host_of
+from swarmpy.model.snapshots import Manifest, erased_ids, host_of, is_path
 from swarmpy.plan.access.admission import admit_step
-from swarmpy.plan.access.commands import check_data
+from swarmpy.plan.access.commands import check_rolled_back
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.releases import data, history, local_copies
@@ -90,8 +90,8 @@ class DataRollbackApi:
         chosen = choice.choose_volumes(state, following, manifests, params.volumes)
         if (user := restricted_user()) is not None:
             for restore in chosen.restores:
-                check_data(state, user, restore.name)
-            Access(state, user).check(manifests, chosen.restores)
+                check_rolled_back(state, user, stack, restore.name)
+            Access(state, user).check(manifests, (one for one in chosen.restores if not is_path(one.name)))
         key = self._context.new_id()
         admit = partial(admit_step, self._context.rules())
         steps = rollback.plan(

@@ -1,7 +1,7 @@
 """A deployment's requests: about bind sources, volumes, images, routes, and the logs of its failed tasks."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from operator import attrgetter
 
@@ -16,14 +16,14 @@ from swarmpy.features.stacks.plan.route_check.sample import Query, Sample
 from swarmpy.model.commands import CreateService, UpdateService
 from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.model.objects import Node, Release, RouteCheck, Service, Task
+from swarmpy.model.objects import Node, Release, RouteCheck, Service, SnapshotScope, Task
 from swarmpy.model.specs import service_view
 from swarmpy.model.streams import failure_logs, image_volumes, route_health, traffic
 from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
 from swarmpy.plan.admission import release_data
 from swarmpy.plan.admission.tasks import MAX_IMAGE_VOLUMES, MAX_PATH_LENGTH
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import data
+from swarmpy.plan.releases import coverage, data
 from swarmpy.plan.volume_lifecycle import unmounted
 from swarmpy.plan.volume_lifecycle.image_volumes import running_tasks
 from swarmpy.state.cluster_state import ClusterState
@@ -224,11 +224,22 @@ async def with_snapshot(
         return steps
     kept = await kept_data.before_release(control, need)
     last = [step for step in steps if step.kind == "service" and step.command][-1]
-    command = f"swarmpy stack rollback --data --to {need.scope.release - 1} {need.scope.stack}"
-    is_undoable = kept.volumes and need.scope.release > 1 and not rollback
-    notes = (*last.notes, f"to undo this release with its data: {command}") if is_undoable else last.notes
-    if is_undoable and (failure := data.unrepaired_failure(state, need.scope.stack)):
-        command = data.undo_command(state, failure)
-        notes = (*notes, f"to return to before release {failure.number}, which has failed: {command}")
-    reported = replace(last, notes=notes, warnings=(*last.warnings, *kept.warnings))
+    notes: list[str] = []
+    if kept.volumes and need.scope.release > 1 and not rollback:
+        notes += _ways_back(await control.read_state(), need.scope, kept)
+    reported = replace(last, notes=(*last.notes, *notes), warnings=(*last.warnings, *kept.warnings))
     return [reported if step is last else step for step in steps]
+
+
+def _ways_back(state: ClusterState, scope: SnapshotScope, kept: kept_data.Kept) -> Iterator[str]:
+    """Yield the commands that undo a release that is about to begin, or why none would work."""
+    stored = {(one.name, one.node_id) for one in kept.volumes}
+    if reason := coverage.why_not_undoable(state, scope.stack, stored, state.at + 1):
+        yield f"a rollback cannot return all of this stack's data: {reason}"
+        return
+    command = f"swarmpy stack rollback --data --to {scope.release - 1} {scope.stack}"
+    yield f"to undo this release with its data: {command}"
+    failure = data.unrepaired_failure(state, scope.stack)
+    if failure is not None and data.is_undoable(state, failure):
+        command = data.undo_command(state, failure)
+        yield f"to return to before release {failure.number}, which has failed: {command}"

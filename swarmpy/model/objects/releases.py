@@ -139,6 +139,8 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     started_nothing: bool = False
     """Whether it is known to have failed before any of its tasks could start."""
     data: ReleaseData | None = None
+    project_folders: tuple[str, ...] = ()
+    """The sources of a deployment's bind mounts that are below its project's folder."""
 
     @property
     def awaits_data(self) -> bool:

@@ -112,6 +112,17 @@ class PastRestore(StrictStruct, frozen=True, kw_only=True, gc=False):
     taken_at: int
 
 
+class FolderContent(StrictStruct, frozen=True, kw_only=True, gc=False):
+    """What a node found in a host folder at `at` (cluster time, ns); see plan/volumes/folders.py."""
+
+    at: int = 0
+    databases: tuple[str, ...] = ()
+    """The absolute paths of the databases in it."""
+    has_code: bool = False
+    is_shared: bool = False
+    """Whether it is on a network file system."""
+
+
 class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """What the cluster knows about a named volume on one node. The Engine knows whether it still exists."""
 
@@ -158,6 +169,7 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     kept_for: ImageVolume | None = None
     """Set if only an image declares it; see plan/volumes/kept.py."""
     last_restore: PastRestore | None = None
+    folder: FolderContent | None = None
 
 
 BindContent = Literal["unknown", "empty", "filled", "network", "special"]
@@ -179,3 +191,4 @@ class BindSource(Object, frozen=True, kw_only=True, tag="bind-source"):
     restored_by: str = ""
     """The ID of the last `VolumeRestore` that filled it."""
     last_restore: PastRestore | None = None
+    folder: FolderContent | None = None

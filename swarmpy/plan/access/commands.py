@@ -134,7 +134,16 @@ def _own_release(state: ClusterState, user: User, command: c.StartRelease) -> No
     specs.check_stack(user, command.release.stack, f"stack {command.release.stack}")
     if command.release.data is not None:
         for restore in command.release.data.volumes:
-            check_data(state, user, restore.name)
+            check_rolled_back(state, user, command.release.stack, restore.name)
+
+
+def check_rolled_back(state: ClusterState, user: User, stack: str, name: str) -> None:
+    """As `check_data`, but a stack may roll back a bind source that it uses alone and has the grant for."""
+    owner = Owner(state, stack)
+    users = {one.service for source in state.bind_sources_at(name) for one in source.users}
+    is_own = bool(users) and users.issubset(service.name for service in owner.own_services)
+    if not (is_own and owner.has_grant(Grant("bind", name))):
+        check_data(state, user, name)
 
 
 def _own_follow(state: ClusterState, user: User, command: c.ChangeVariables | c.RequestPoll) -> None:

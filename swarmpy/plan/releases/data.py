@@ -11,9 +11,9 @@ from swarmpy.model.objects import BindSource, Release, ReleaseSpec, Service, Tas
 from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.lookup import needs
 from swarmpy.plan.problem_types import DAY
-from swarmpy.plan.releases import history, specs
+from swarmpy.plan.releases import coverage, history, specs
 from swarmpy.plan.volumes.data import is_database
-from swarmpy.plan.volumes.saved import data_of
+from swarmpy.plan.volumes.saved import Key, data_of, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_DEFAULT_AGE = DAY
@@ -125,19 +125,38 @@ def undo_command(state: ClusterState, release: Release) -> str:
     return shlex.join(["swarmpy", "stack", "rollback", "--data", "--to", str(last.number), release.stack])
 
 
+def is_undoable(state: ClusterState, release: Release) -> bool:
+    """Return whether `undo_command` works, as far as the cluster state tells."""
+    if predecessor(state, release) is None or state.cluster is None or state.cluster.snapshots is None:
+        return False
+    return not coverage.why_not_undoable(state, release.stack, _stored(state, release), release.created_at)
+
+
+def _stored(state: ClusterState, release: Release) -> set[Key]:
+    """Return the volumes in the snapshot before the release. Once that has left the cluster state, they are
+    taken to be those that snapshots store now.
+    """
+    scoped = (run for run in state.snapshots if run.scope and run.scope.stack == release.stack)
+    runs = [run for run in scoped if run.scope and run.scope.release == release.number and run.volumes]
+    if runs:
+        entries = [entry for run in runs for entry in run.volumes]
+    else:
+        keys = data_of(state, history.service_names(state, release.stack))
+        entries = [entry for key, entry in volume_entries(state).items() if key in keys and not entry.retired]
+    return {(entry.name, entry.node_id) for entry in entries if entry.taken_at and not entry.error}
+
+
 def way_back(state: ClusterState, release: Release, now: int = 0) -> str:
     """Return how the release may have migrated the stack's data, with the way back. Otherwise "".
 
     `now` is the time at which that is shown, by default the state's.
     """
     command = undo_command(state, release)
-    if not command or release.data or state.cluster is None or state.cluster.snapshots is None:
+    first = first_failure(state, release)
+    if release.data or not is_undoable(state, first):
         return ""
     members = filter(None, map(state.service_named, history.service_names(state, release.stack)))
     tasks = [task for service in members for task in state.tasks_of(service.id)]
-    if not data_of(state, {task.service_name for task in tasks}):
-        return ""
-    first = first_failure(state, release)
     if first.id != release.id:
         advice = (
             f"release {first.number} failed earlier, and may have damaged the data: "
@@ -145,7 +164,7 @@ def way_back(state: ClusterState, release: Release, now: int = 0) -> str:
         )
         if (now or state.at) - first.created_at > MAX_DEFAULT_AGE:
             advice += ", which is over a day old"
-            if ran_on_data(state, release):
+            if ran_on_data(state, release) and is_undoable(state, release):
                 advice += f", and '{command}' undoes only release {release.number}"
         return advice
     if jobs := ", ".join(jobs_run(state, release)):

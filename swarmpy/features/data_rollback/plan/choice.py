@@ -1,29 +1,26 @@
 """Which release a rollback with data returns to, from which snapshot, and which volumes it leaves."""
 
 import dataclasses
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from itertools import pairwise
 
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.plan.exclusion import excluded_names
-from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.stacks.plan.deploy import Step
 from swarmpy.features.stacks.plan.releases import rollback
 from swarmpy.model.commands import RemoveService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.objects import Release, Snapshot, VolumeRestore
-from swarmpy.model.snapshots import Manifest, ResticSnapshot, SavedVolume, is_path
+from swarmpy.model.snapshots import Manifest, ResticSnapshot
 from swarmpy.model.specs import service_view
-from swarmpy.plan.admission.release_data import MAX_LEAD, writers
+from swarmpy.plan.admission.release_data import MAX_LEAD
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.orchestrator.slots import service_slots
-from swarmpy.plan.releases import data, history, specs
+from swarmpy.plan.releases import coverage, data, history, specs
 from swarmpy.plan.volume_lifecycle import sources
-from swarmpy.plan.volumes.data import is_database
-from swarmpy.plan.volumes.mounts import mounts_name, node_name, record_of
+from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.recovery import age
-from swarmpy.plan.volumes.saved import data_of, volume_entries
+from swarmpy.plan.volumes.saved import Key
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
@@ -143,12 +140,14 @@ def choose_volumes(
             f"the snapshot before release {following.number} has no volume {listed(unknown)}: it has "
             f"{listed(stored) or 'none'}"
         )
-    members = history.service_names(state, following.stack)
+    present = coverage.of_stack(state, following.stack)
+    if not named and not following.data:
+        _check_whole(state, following, present, entries.keys())
     choice = Choice()
     for key, entry in sorted(entries.items()):
         if named and entry.name not in named:
             choice.left[entry.name] = "it is not named"
-        elif not named and (reason := _needs_naming(state, members, entry, key[1])):
+        elif not named and (reason := _needs_naming(state, following, key, present.get(key))):
             choice.left[entry.name] = f"{reason}, so it goes back only if it is named"
         else:
             _check_node(state, *key)
@@ -158,13 +157,7 @@ def choose_volumes(
                     "see 'swarmpy status' for why it is not stored"
                 )
             choice.restores.append(replace(sources.restore_from(entry, ""), name=key[0], target=key[1]))
-    for name, node_id in (key for key in data_of(state, members) if key not in entries):
-        if not named and not following.data and _is_lacking(state, following, name, node_id):
-            raise FailedPrecondition(
-                f"the snapshot before release {following.number} lacks volume {name} of node "
-                f"{node_name(state, node_id)}, so only a part of the data would go back. To accept that, "
-                f"name the volumes: {listed(stored)}"
-            )
+    for name, _ in (key for key in present if key not in entries):
         choice.left.setdefault(name, "it is not in the snapshot")
     if not choice.restores:
         reasons = "".join(f"; {name}: {reason}" for name, reason in choice.left.items())
@@ -172,23 +165,22 @@ def choose_volumes(
     return choice
 
 
-def _needs_naming(state: ClusterState, members: set[str], entry: SavedVolume, node_id: str) -> str:
-    record = record_of(state, entry.name, node_id)
-    users = {user.service for user in record.users} if record else set()
-    if others := [name for name in writers(state, entry.name, users) - members if state.service_named(name)]:
-        return f"service {listed(others)} writes to it too"
-    tasks = (task for task in state.tasks_on(node_id) if mounts_name(state, task, entry.name, node_id))
-    return "it is a bind mount" if is_path(entry.name) and not any(map(is_database, tasks)) else ""
+def _check_whole(
+    state: ClusterState, following: Release, present: Mapping[Key, coverage.Data], stored: Set[Key]
+) -> None:
+    if reason := coverage.obstacle(state, present, stored, following.created_at):
+        names = ", ".join(sorted({name for name, _ in stored})) or "none"
+        raise FailedPrecondition(
+            f"only a part of the data would go back to before release {following.number}: {reason}. Nothing "
+            f"was changed. To go on, name the volumes that should go back; the snapshot has {names}"
+        )
 
 
-def _is_lacking(state: ClusterState, following: Release, name: str, node_id: str) -> bool:
-    """Return whether the volume is older than the release, and is not left out of all snapshots."""
-    settings = settings_of(state)
-    entry = volume_entries(state).get((name, node_id))
-    if (entry and entry.retired) or excluded_names(state, {name}, settings.exclude if settings else ()):
-        return False
-    copies = state.bind_sources_at(name) if is_path(name) else state.volumes_named(name)
-    return any(copy.node_id == node_id and copy.created_at < following.created_at for copy in copies)
+def _needs_naming(state: ClusterState, following: Release, key: Key, present: coverage.Data | None) -> str:
+    """What a rollback has replaced returns as a whole, unless another stack writes to it."""
+    if present is None:
+        present = coverage.of_unused(state, following.stack, key)
+    return present.stays if present.is_shared or not following.data else ""
 
 
 def _check_node(state: ClusterState, name: str, node_id: str) -> None:

@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
+from msgspec.structs import replace
+
 from swarmpy.agent.volumes import check_target, commit
 from swarmpy.features.snapshots.agent import holds
 from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
@@ -11,6 +13,7 @@ from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.model.calls import DONE
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.snapshots import DATA_DIRECTORY, is_path
+from swarmpy.model.storage import bound_path
 from swarmpy.model.streams.volumes import RESTORE, ImportParams, LocalVolume, RestoreParams, WriteBackParams
 from swarmpy.ports import Channel, StagedVolume, VolumeError, Volumes
 
@@ -30,8 +33,10 @@ async def restore_volume(
         directory = f"{path}/{DATA_DIRECTORY}"
         await restic.restore(params.repository, params.snapshot, path)
 
-    if is_path(target.name):
-        await live.binds.check_target(target)
+    if folder := await _folder_of(volumes, target):
+        await live.binds.check_target(replace(target, name=folder))
+        if not is_path(target.name):
+            await live.binds.define(target)  # so that a snapshot can keep what the folder has
     else:
         await check_target(volumes, target, idle=False)
     async with volumes.stage(target.size) as staged:
@@ -46,22 +51,32 @@ async def restore_volume(
             filling.result()
         except ResticError as error:
             raise FailedPrecondition(str(error)) from None
-        if is_path(target.name):
-            await _commit_bind(live, channel, directory, target)
+        if folder:
+            await _commit_bind(live, channel, directory, target, folder)
         else:
             await commit(volumes, channel, staged, target)
 
 
-async def _commit_bind(live: LiveVolumes, channel: Channel, staged: str, target: ImportParams) -> None:
+async def _folder_of(volumes: Volumes, target: ImportParams) -> str:
+    """Return the host folder that has the target's files, or "" if they are in the Engine's directory."""
+    if is_path(target.name):
+        return target.name
+    found = await volumes.find(target.name)
+    return bound_path(found[0].options if found else target.options)
+
+
+async def _commit_bind(
+    live: LiveVolumes, channel: Channel, staged: str, target: ImportParams, folder: str
+) -> None:
     await channel.send({"staged": True})
     if (await channel.recv()).get("commit"):
-        await _require_no_writer(live, target.name)
-        await live.binds.replace(target, staged)
+        await _require_no_writer(live, target.name, folder)
+        await live.binds.replace(replace(target, name=folder), staged)
         await channel.send(RESTORE.encode_reply(DONE))
 
 
-async def _require_no_writer(live: LiveVolumes, name: str) -> None:
-    if names := [writer.name for writer in await live.writers([name])]:
+async def _require_no_writer(live: LiveVolumes, name: str, folder: str) -> None:
+    if names := [writer.name for writer in await live.writers({name, folder})]:
         raise FailedPrecondition(f"{name} is in use by container {', '.join(names)}: stop that first")
 
 
@@ -73,8 +88,8 @@ async def write_back(volumes: Volumes, live: LiveVolumes, channel: Channel, para
     await channel.send({"staged": True})
     if (await channel.recv()).get("commit"):
         async with live.locks.held([target.name]), _held_copy(volumes, live, params) as volume:
-            if is_path(target.name):
-                await _require_no_writer(live, target.name)
+            if folder := await _folder_of(volumes, target):
+                await _require_no_writer(live, target.name, folder)
             else:
                 await check_target(volumes, target, idle=True)
             await live.write_back(volume)
@@ -92,6 +107,8 @@ async def _held_copy(
             found = [await stack.enter_async_context(live.binds.attached(name))]
         else:
             found = await volumes.find(name)
+            if found and bound_path(found[0].options):
+                found = [await stack.enter_async_context(live.binds.bound(found[0]))]
         await stack.enter_async_context(live.reserving(found))
         if not found or not await holds.is_intact(live, found[0], params.copy):
             raise FailedPrecondition(f"volume {name} cannot go back: {holds.GONE}")

@@ -39,7 +39,7 @@ from swarmpy.model.snapshots import (
     tags_of,
 )
 from swarmpy.model.specs import SECOND
-from swarmpy.model.storage import MAX_BIND_BYTES
+from swarmpy.model.storage import MAX_BIND_BYTES, bound_path
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.ports import Body, Channel, EngineError, VolumeError, Volumes
@@ -126,7 +126,8 @@ class SnapshotStreams:
     async def _clean(self, params: ss.CleanParams) -> Done:
         keep = {*params.keep, *(name for name, _ in params.holds.copies)}
         for volume in await self._volumes.find():
-            if volume.on_disk and (volume.name not in keep or await self._live.read_record(volume)):
+            may_have_copy = volume.on_disk or bound_path(volume.options)
+            if may_have_copy and (volume.name not in keep or await self._live.read_record(volume)):
                 async with self._live.locks.held([volume.name]):
                     if await holds.claim(self._live, volume, params.holds) and volume.name not in keep:
                         await self._live.remove_copy(volume)
@@ -148,6 +149,10 @@ class SnapshotStreams:
         if odd := [one.name for one in volumes if PurePath(one.mountpoint).name != DATA_DIRECTORY]:
             raise Unavailable(f"volume {odd[0]} is not in a directory named {DATA_DIRECTORY}")
         async with AsyncExitStack() as views:
+            for volume in [one for one in volumes if bound_path(one.options)]:
+                volumes.remove(volume)
+                with _noting(failed, volume.name):
+                    volumes.append(await views.enter_async_context(self._live.binds.bound(volume)))
             for path in filter(is_path, names):
                 with _noting(failed, path):
                     volumes.append(await views.enter_async_context(self._live.binds.attached(path)))
@@ -364,7 +369,8 @@ class _Save:
         self._last_fingerprints[name] = fingerprint
         if not (fingerprint and fingerprint == last) and await self._live.has_copy(volume):
             return
-        if not in_use and not is_path(name):  # any process of the host can write to a path
+        is_folder = is_path(name) or bound_path(volume.options)  # any process of the host can write to it
+        if not in_use and not is_folder:
             self._unmounted.add(name)
             fingerprint = fingerprint or await self._live.fingerprint(volume, 0)
         if fingerprint:

@@ -162,6 +162,7 @@ class Capture:
             names, paths = await self._sources_on(node)
             # Only a survey includes the marks.
             found = await find_volumes(open_stream, node, survey=names) if names else []
+            found = await self._with_folders(node, found)
             if paths:
                 found += (await call_node(open_stream, node, ss.BINDS, ss.BindsParams(paths))).end
             listings[node.id] = found
@@ -177,6 +178,19 @@ class Capture:
         self._activities.pop("", None)
         problems = await ask_each(nodes, wait_for)
         return {**listings, **problems}
+
+    async def _with_folders(self, node: Node, listing: list[LocalVolume]) -> list[LocalVolume]:
+        """Return the node's volumes, with what it has at the folders that some are bound to."""
+        bound = selection.bound_folders(self._state, self._run, node.id, listing)
+        if not bound:
+            return listing
+        paths = {
+            path: selection.has_size_limit(self._settings, self._run, name, path)
+            for name, path in bound.items()
+        }
+        reply = await call_node(self._resources.open_stream, node, ss.BINDS, ss.BindsParams(paths))
+        found = {one.name: one for one in reply.end}
+        return [selection.with_folder(one, found.get(bound.get(one.name, ""))) for one in listing]
 
     async def _sources_on(self, node: Node) -> tuple[tuple[str, ...], dict[str, bool]]:
         """Return the names of the node's volumes that may be stored, and the same for `bind_paths`."""

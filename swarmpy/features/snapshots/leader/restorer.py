@@ -22,6 +22,7 @@ from swarmpy.model.objects import RestorePhase, Volume
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import volumes as vs
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volumes import folders
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.restores import restore_of
 from swarmpy.state.cluster_state import ClusterState
@@ -72,7 +73,7 @@ class _Attempt(Replacement):
             name=status.name,
             overwrite=status.overwrite or status.written,
             labels=status.labels,
-            options=self._volume.options,
+            options=folders.options_on(state, self._volume, node.id),
             size=status.total,
         )
         try:

@@ -119,9 +119,9 @@ class Access:
 
     def check(self, manifests: Iterable[Manifest], restores: Iterable[VolumeRestore]) -> None:
         """Raise PermissionDenied unless the entries that the restores read are allowed."""
-        read = {one.snapshot for one in restores}
-        for entry in (one for manifest in manifests for one in manifest.volumes if one.restic_id in read):
-            if not self.allows_entry(entry):
+        read = {(one.name, one.snapshot) for one in restores}
+        for entry in (one for manifest in manifests for one in manifest.volumes):
+            if (entry.name, entry.restic_id) in read and not self.allows_entry(entry):
                 raise PermissionDenied(f"volume {entry.name} cannot go back. {OTHERS_DATA}")
 
     def narrowed(self, manifest: Manifest) -> Manifest:

@@ -20,7 +20,7 @@ from swarmpy.plan.admission.volume.moves import MAX_TEXT
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.nodes.status import is_active, is_reachable
-from swarmpy.plan.volumes import binds, replicas
+from swarmpy.plan.volumes import binds, folders, replicas
 from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
 from swarmpy.plan.volumes.mounts import is_local, is_moving, mounts_volume, new_volume, user_of
 from swarmpy.plan.volumes.restores import is_restoring, restore_of
@@ -56,7 +56,7 @@ def _request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Cha
     for name, restore in command.restores.items():
         blank = replace(new_volume(state, name, command.node_id), provisional=True)
         volume = state.volume_on(name, command.node_id) or blank
-        _check_idle(volume)
+        _check_idle(state, volume)
         if is_reachable(state.nodes.get(command.node_id)):
             replicas.check_import(state, name, command.node_id)
         group.append(replace(volume, restore=replace(restore, requested=True, phase="queued")))
@@ -99,9 +99,9 @@ def _choose(state: ClusterState, targets: restore_planner.Targets, group: list[V
         raise
 
 
-def _check_idle(volume: Volume) -> None:
+def _check_idle(state: ClusterState, volume: Volume) -> None:
     where = f"volume {volume.name} of node {volume.node_name}"
-    if not is_local(volume) or "device" in volume.options:
+    if not is_local(volume) or folders.is_out_of_reach(state, volume):
         raise FailedPrecondition(f"{where} is not in the Engine's directory: restore it with --as NAME")
     if is_moving(volume):
         raise FailedPrecondition(f"{where} is being moved: try again when that has finished")
@@ -158,7 +158,8 @@ def _report(now: int, state: ClusterState, command: ReportRestore) -> Change:
     if report.phase == "failed" and report.written:
         outlook = "the volume there is either unchanged or wholly restored"
         is_interrupted = in_place and report.overwrite and report.error_code != FailedPrecondition.__name__
-        if is_interrupted or is_path(volume.name) or not restore_of(volume).requested:
+        is_torn = is_path(volume.name) or folders.path_of(volume) or report.copy  # written file by file
+        if is_interrupted or is_torn or not restore_of(volume).requested:
             outlook = "its data is being replaced, so its tasks wait until the cluster has finished that"
             reported = replace(reported, requested=False)
         reported = replace(reported, error=f"{reported.error}; {outlook}")
@@ -190,7 +191,7 @@ def complete(now: int, state: ClusterState, command: ReportRestore) -> list[Chan
         unwritten=old.unwritten,
         single_writers=old.single_writers,
         restored_from=0,
-        options=old.options,
+        options=folders.options_on(state, old, new.node_id),
         restore=None,
         restored_by=restore.id,
         missing=False,

@@ -8,6 +8,7 @@ from swarmpy.model.labels.cron import Schedule, parse_cron
 from swarmpy.model.objects import Snapshot, SnapshotSettings, VolumeSnapshot
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.problem_types import HOUR, MINUTE
+from swarmpy.plan.volumes import folders
 from swarmpy.plan.volumes.saved import Key, history, latest_stored, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.snapshots.plan.exclusion import excluded_names, recorded_data
@@ -50,7 +51,7 @@ def next_after(settings: SnapshotSettings, instant: int) -> int:
 
 def data_times(state: ClusterState, settings: SnapshotSettings) -> dict[Key, int]:
     """Return when each recorded volume that is not excluded can have its first snapshot."""
-    records = [item for item in recorded_data(state) if "device" not in item.options]
+    records = [item for item in recorded_data(state) if not folders.is_out_of_reach(state, item)]
     excluded = excluded_names(state, {item.name for item in records}, settings.exclude)
     return {
         (one.name, one.node_id): one.created_at + FIRST_DELAY for one in records if one.name not in excluded

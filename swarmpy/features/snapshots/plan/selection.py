@@ -3,6 +3,8 @@
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from swarmpy.features.snapshots.plan.exclusion import excluded_names, made_up_names
 from swarmpy.features.snapshots.plan.schedule import is_unasked
 from swarmpy.model import storage
@@ -12,9 +14,10 @@ from swarmpy.model.objects import LeftOut, Snapshot, SnapshotSettings, VolumeSna
 from swarmpy.model.snapshots import is_path, is_volume_directory, volume_directory
 from swarmpy.model.streams.snapshots import EXCLUDED
 from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases.history import service_names
 from swarmpy.plan.volume_lifecycle.moves import next_tasks
-from swarmpy.plan.volumes import replicas
+from swarmpy.plan.volumes import folders, replicas
 from swarmpy.plan.volumes.binds import pinned_sources
 from swarmpy.plan.volumes.data import classify
 from swarmpy.plan.volumes.mounts import is_local, task_volumes, user_of
@@ -71,6 +74,34 @@ def bind_paths(state: ClusterState, settings: SnapshotSettings, node_id: str) ->
     return {path: not matches(path, (*settings.include, *settings.exclude)) for path in paths}
 
 
+def bound_folders(
+    state: ClusterState, run: Snapshot | None, node_id: str, listing: Sequence[LocalVolume]
+) -> dict[str, str]:
+    """Return by name the folders of those of a node's volumes that are stored as bind sources are."""
+    bound = {one.name: storage.bound_path(one.options) for one in listing if one.driver == "local"}
+    scope = run.scope if run else None
+    is_replaced = scope is not None and scope.reason == "replaced" and gate_is_open(state)
+    return {
+        name: path
+        for name, path in bound.items()
+        if path and (is_replaced or folders.is_stored(state, state.volume_on(name, node_id)))
+    }
+
+
+def has_size_limit(settings: SnapshotSettings, run: Snapshot, name: str, path: str) -> bool:
+    """Return whether the size of a volume's folder decides if it is stored. A pattern may name either."""
+    patterns = (*settings.include, *settings.exclude)
+    return not (run.is_of_replaced_data or matches(name, patterns) or matches(path, settings.include))
+
+
+def with_folder(volume: LocalVolume, folder: LocalVolume | None) -> LocalVolume:
+    """Return a bound volume with what its node has found at its folder."""
+    if folder is None:
+        return volume
+    labels = volume.labels | folder.labels
+    return replace(volume, on_disk=folder.on_disk, labels=labels, size=folder.size, empty=folder.empty)
+
+
 def select(
     state: ClusterState,
     settings: SnapshotSettings,
@@ -90,10 +121,11 @@ def select(
             selection.excluded.update(key for key, entry in known.items() if entry.method == EXCLUDED)
         else:
             made_up = made_up_names(state, {volume.name for volume in listing})
+            bound = bound_folders(state, run, node_id, listing)
             for volume in listing:
                 key = volume.name, node_id
                 if volume.name not in made_up and _holds_data(state, volume, node_id, key in needed):
-                    _add(selection, key, volume)
+                    _add(selection, key, volume, is_bound=volume.name in bound)
     seen = selection.volumes.keys() | selection.errors.keys() | selection.excluded
     selection.errors |= dict.fromkeys(needed - seen, MISSING)
     for record in filter(is_restoring, state.restoring_volumes()):
@@ -136,10 +168,10 @@ def skip_rollbacks(selection: Selection, run: Snapshot, before: ClusterState, af
             selection.errors[key] = ROLLING_BACK
 
 
-def _add(selection: Selection, key: Key, volume: LocalVolume) -> None:
+def _add(selection: Selection, key: Key, volume: LocalVolume, *, is_bound: bool) -> None:
     if is_excluded(volume.labels):
         selection.excluded.add(key)
-    elif reason := _left_out(volume):
+    elif reason := _left_out(volume, is_bound=is_bound):
         selection.excluded.add(key)
         selection.left_out[key] = reason
     elif not is_volume_directory(volume_directory("cluster", key[1], volume.name)):
@@ -152,14 +184,14 @@ def _add(selection: Selection, key: Key, volume: LocalVolume) -> None:
         selection.sizes[key] = volume.size
 
 
-def _left_out(volume: LocalVolume) -> LeftOut:
+def _left_out(volume: LocalVolume, *, is_bound: bool) -> LeftOut:
     if is_path(volume.name) and not volume.on_disk:
         return "system"
-    if is_path(volume.name) and (volume.size or 0) > storage.MAX_BIND_BYTES:
-        return "size"
+    if is_path(volume.name) or (is_bound and volume.on_disk):
+        return "size" if (volume.size or 0) > storage.MAX_BIND_BYTES else ""
     if not storage.is_node_local(volume.driver, volume.options):
         return "remote"
-    return "device" if "device" in volume.options else ""  # a restore would apply these options
+    return "device" if "device" in volume.options else ""
 
 
 def _holds_data(state: ClusterState, volume: LocalVolume, node_id: str, is_needed: bool) -> bool:
@@ -187,7 +219,7 @@ def _expected_on(state: ClusterState, node_id: str, entries: Mapping[Key, Volume
     """Return the volumes with current data that a node that does not answer is known to have."""
     known = {key for key, entry in entries.items() if not entry.retired and not is_path(entry.name)}
     for record in state.volumes_on(node_id):
-        is_elsewhere = not is_local(record) or "device" in record.options
+        is_elsewhere = not is_local(record) or folders.is_out_of_reach(state, record)
         if record.moved_to or (record.left_by and not record.users) or is_elsewhere:
             known.discard((record.name, node_id))
         elif record.users or record.unclaimed:

@@ -72,6 +72,12 @@ class Binds(Protocol):
     def attached(self, path: str) -> AbstractAsyncContextManager[LocalVolume]:
         """Let `LiveVolumes` read the source during the block, without the mounts below it."""
 
+    def bound(self, volume: LocalVolume) -> AbstractAsyncContextManager[LocalVolume]:
+        """As `attached`, for the folder that a volume is bound to. It keeps the volume's name."""
+
+    async def define(self, target: ImportParams) -> None:
+        """Create a volume that is bound to a folder in the Engine, unless it exists."""
+
     async def remove_copies(self, keep: Collection[str]) -> None:
         """Remove the local copies of all sources but `keep`."""
 

@@ -1,6 +1,7 @@
 """`/swarmpy/v1/stacks`: validate and deploy all objects of a stack in one request."""
 
 import asyncio
+import posixpath
 from dataclasses import replace
 from functools import partial
 from typing import Annotated, Any, Literal
@@ -23,6 +24,7 @@ from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan import ports, shared_networks
 from swarmpy.features.stacks.plan.deploy.model import optional_key_ids, render_step
 from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files, with_layer_databases
+from swarmpy.model.bundles import is_plain_path
 from swarmpy.model.commands import CreateNetwork
 from swarmpy.model.objects import Release, User
 from swarmpy.model.specs import (
@@ -36,6 +38,7 @@ from swarmpy.model.specs import (
 from swarmpy.model.warning_keys import MAX_KEYS, about, warning_key
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.roles import DEPLOY
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from swarmpy.state.cluster_state import ClusterState
@@ -50,6 +53,7 @@ MAX_VARIABLES = 1000
 MAX_VARIABLE_LENGTH = 200
 MAX_OPTIONAL_KEYS = 1000
 """A release records its services and their optional keys only if there are at most this many."""
+MAX_FOLDERS, MAX_FOLDER_LENGTH = 100, 500
 
 
 class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
@@ -203,6 +207,7 @@ class StacksApi:
             variables=_variables(params),
             warnings=_warning_keys(state, params, steps),
             optional_keys=_optional_keys(params),
+            project_folders=_project_folders(params) if gate_is_open(state) else (),
         )
         return await apply_as_release(self._context, state, release, steps, applied)
 
@@ -212,6 +217,12 @@ def _variables(params: _DeployBody) -> tuple[str, ...] | None:
     if names is None or len(names) > MAX_VARIABLES or any(len(name) > MAX_VARIABLE_LENGTH for name in names):
         return None
     return tuple(sorted(names))
+
+
+def _project_folders(params: _DeployBody) -> tuple[str, ...]:
+    inside = (path for path, bind in params.binds.items() if is_plain_path(bind.project_path))
+    paths = {posixpath.normpath(path) for path in inside if len(path) <= MAX_FOLDER_LENGTH}
+    return tuple(sorted(paths)[:MAX_FOLDERS])
 
 
 def _optional_keys(params: _DeployBody) -> tuple[str, ...]:

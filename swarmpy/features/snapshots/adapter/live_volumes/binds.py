@@ -84,16 +84,35 @@ class HostBinds:
     @asynccontextmanager
     async def attached(self, path: str) -> AsyncIterator[LocalVolume]:
         """Mount a read-only view of the source for the block."""
-        real, is_allowed = await self._resolve(path)
-        if not is_allowed:
-            raise VolumeError(f"{path} leads to {real}, which snapshots never read")
-        async with self._view(real, stored_name(path)) as directory:
+        async with self._view(await self._readable(path), stored_name(path)) as directory:
             name = f"swarmpy-staging{stored_name(path)}"
             self.homes[path] = (await create_volume(self._client, name, {STAGING_LABEL: path}, {})).parent
             try:
                 yield LocalVolume(name=path, mountpoint=str(directory))
             finally:
                 del self.homes[path]
+
+    @asynccontextmanager
+    async def bound(self, volume: LocalVolume) -> AsyncIterator[LocalVolume]:
+        """Mount a read-only view of the volume's folder. Its copy is in the Engine's directory for it."""
+        real = await self._readable(storage.bound_path(volume.options))
+        async with self._view(real, stored_name(f"/{volume.name}/")) as directory:
+            self.homes[volume.name] = Path(volume.mountpoint).parent
+            try:
+                yield LocalVolume(name=volume.name, mountpoint=str(directory), options=volume.options)
+            finally:
+                del self.homes[volume.name]
+
+    async def _readable(self, path: str) -> str:
+        real, is_allowed = await self._resolve(path)
+        if not is_allowed:
+            raise VolumeError(f"{path} leads to {real}, which snapshots never read")
+        return real
+
+    async def define(self, target: ImportParams) -> None:
+        """Create the volume without the labels that describe its folder."""
+        labels = {key: value for key, value in target.labels.items() if key != REAL_PATH_LABEL}
+        await create_volume(self._client, target.name, labels, target.options)
 
     async def remove_copies(self, keep: Collection[str]) -> None:
         """Remove the staging volumes of the other sources."""

@@ -377,9 +377,11 @@ class EngineLiveVolumes:
             await asyncio.to_thread(files.sync_directory, path.parent)
 
     async def write_back(self, volume: LocalVolume) -> None:
-        """Mirror the copy onto the volume, or onto the source of a bind mount."""
+        """Mirror the copy onto the volume, or onto the host folder that has its files."""
         source = str(self._copy(volume) / DATA_DIRECTORY)
-        target = volume.name if is_path(volume.name) else volume.mountpoint
+        target = (
+            volume.name if is_path(volume.name) else storage.bound_path(volume.options) or volume.mountpoint
+        )
         await overwrite(await asyncio.to_thread(os.path.realpath, target), source)
 
     async def thaw_abandoned(self) -> None:

@@ -1,0 +1,138 @@
+"""On real Engines, each way back that a deployer is shown over TLS returns the data that it names."""
+
+import json
+import re
+import shlex
+import sqlite3
+import subprocess
+from contextlib import closing
+
+import pytest
+
+from tests.e2e.cluster import WEB_1, wait_until
+from tests.e2e.outsider import Outsider
+from tests.e2e.private_labs import new_lab
+
+pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.full, pytest.mark.timeout(900)]
+
+UNDO = re.compile(r"swarmpy (stack rollback --data --to \d+ \w+)")
+RESTORE = re.compile(r"swarmpy (snapshot restore --overwrite --at \w+ --from w1 \w+)")
+PLACE = {"placement": {"constraints": ["node.hostname==w1"]}, "update_config": {"monitor": "1ms"}}
+JOB = {"placement": PLACE["placement"], "mode": "replicated-job", "restart_policy": {"condition": "none"}}
+
+
+@pytest.fixture(scope="module")
+def pair():
+    with new_lab("ways-back", workers=1) as cluster:
+        cluster.swarmpy("swarm", "update", "--api-port", "2376")
+        yield cluster
+
+
+class Project:
+    """A stack whose job appends a line to the file `log` in each of its mounts."""
+
+    def __init__(self, cluster, name, root, mounts):
+        self.name = name
+        self.cluster = cluster
+        self.folder = root / "project"
+        self.bound = root / "srv"
+        self.mounts = mounts
+        for path in (self.folder / "data", self.folder / "logs", self.bound):
+            path.mkdir(parents=True)
+        token = cluster.swarmpy("user", "create", name, "--role=deployer", f"--stack={name}").stdout.strip()
+        binds = (f"bind={self.folder / path}" for path in (".", "data", "logs"))
+        cluster.swarmpy("grant", "add", name, *binds, "volume-driver=local")
+        self.user = Outsider(cluster, root, token, "m1")
+
+    def run(self, command, code=0):
+        done = self.user.swarmpy(*shlex.split(command), code=code)
+        print(f"$ swarmpy {command}\n{done.stdout}{done.stderr}", flush=True)
+        return " ".join(f"{done.stdout}{done.stderr}".split())
+
+    def deploy(self, migration="", *, code=0, **variables):
+        common = {"image": WEB_1, "stop_signal": "SIGKILL", "volumes": self.mounts}
+        services = {"app": common | {"command": ["sleep", "9999"], "deploy": PLACE, "environment": variables}}
+        if migration:
+            logs = " ".join(f"{mount.partition(':')[2]}/log" for mount in self.mounts)
+            script = f"echo {migration} | tee -a {logs}; exit {code}"
+            services["migrate"] = common | {"command": ["sh", "-c", script], "deploy": JOB}
+        options = {"type": "none", "o": "bind", "device": str(self.bound)}
+        file = self.folder / "compose.yaml"
+        volumes = {"uploads": {}, "db": {"driver_opts": options}}
+        file.write_text(json.dumps({"services": services, "volumes": volumes}))
+        return self.run(f"stack deploy -c {file} {self.name}", code)
+
+    def lines(self, target):
+        wait_until(lambda: self.cluster.container_ids(f"{self.name}_app", "w1"), 60, "the app runs")
+        (container,) = self.cluster.container_ids(f"{self.name}_app", "w1")
+        command = "exec", container, "cat", f"{target}/log"
+        return self.cluster.engine(*command, node="w1", check=False).stdout.split()
+
+
+def create_database(path):
+    with closing(sqlite3.connect(path)) as database:
+        database.execute("create table orders (id)")
+
+
+def test_failed_releases_are_undone_in_volumes_and_in_the_folders_that_hold_data(pair, tmp_path):
+    shop = Project(pair, "shop", tmp_path, ["./data:/data", "./logs:/logs", "uploads:/uploads", "db:/db"])
+    create_database(shop.folder / "data/shop.db")
+    shop.deploy("good")
+    assert UNDO.findall(shop.deploy("bad", code=1))[-1].endswith("--to 1 shop")
+    assert UNDO.findall(shop.deploy("worse", code=1))[-1].endswith("--to 1 shop")
+    (command,) = set(UNDO.findall(shop.run("status", 1)))
+    assert command.endswith("--to 1 shop")
+
+    output = shop.run("stack rollback --data shop")
+    assert [shop.lines(target) for target in ("/data", "/uploads", "/db")] == [["good"]] * 3
+    assert (shop.bound / "log").read_text() == "good\n"
+    assert shop.lines("/logs") == ["good", "bad", "worse"]
+
+    shop.run(UNDO.search(output)[1])
+    assert [shop.lines(target) for target in ("/data", "/uploads", "/db")] == [["good", "bad", "worse"]] * 3
+
+
+def test_a_database_beside_source_code_goes_back_only_by_name(pair, tmp_path):
+    blog = Project(pair, "blog", tmp_path, [".:/app", "uploads:/uploads"])
+    create_database(blog.folder / "db.sqlite3")
+    blog.deploy()
+    output = blog.deploy("bad")
+    assert "holds a database" in output
+    assert not UNDO.search(output)
+    assert "name the volumes" in blog.run("stack rollback --data blog", 1)
+    assert [blog.lines(target) for target in ("/app", "/uploads")] == [["bad"], ["bad"]]
+
+    blog.deploy("bad", DEBUG="1")
+    assert "--to 1 blog" in blog.run("stack rollback --data blog blog_uploads", 1)
+    blog.run("stack rollback --data --to 1 blog blog_uploads")
+    assert [blog.lines(target) for target in ("/app", "/uploads")] == [["bad"], []]
+
+
+def test_an_interrupted_restore_of_a_bound_volume_is_finished_and_the_migration_runs_again(pair, tmp_path):
+    wiki = Project(pair, "wiki", tmp_path, ["db:/db"])
+    wiki.deploy()
+    for number in range(1000):
+        (wiki.bound / f"row{number}").write_text("early")
+    snapshot = wiki.run("snapshot create --quiet").split()[0]
+    wiki.deploy("migrated")
+    for path in wiki.bound.glob("row*"):
+        path.write_text("late")
+
+    command = wiki.user.command("snapshot", "restore", "--overwrite", "--at", snapshot, "wiki_db")
+    output = ""
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as restore:
+        for line in restore.stderr:
+            output += line
+            if RESTORE.search(line):
+                pair.kill("w1", "daemon")
+    print(output)
+    pair.start("w1", "daemon")
+    assert restore.returncode == 0 or "its data is being replaced" in output
+    wait_until(lambda: "wiki_db" not in wiki.run("snapshot restore --list"), 90, "the restore is finished")
+    assert {path.read_text() for path in wiki.bound.iterdir()} == {"early"}
+
+    assert "runs again" in wiki.deploy("migrated")
+    assert wiki.lines("/db") == ["migrated"]
+    (way_back,) = RESTORE.findall(output)
+    wiki.run(way_back)
+    assert {path.read_text() for path in wiki.bound.glob("row*")} == {"late"}
