@@ -16,6 +16,7 @@ lazy from swarmpy.sim.scenarios.deployments import DeploymentScenario
 lazy from swarmpy.sim.scenarios.dns import DnsScenario
 lazy from swarmpy.sim.scenarios.git import GitScenario
 lazy from swarmpy.sim.scenarios.outcome import Outcome
+lazy from swarmpy.sim.scenarios.owner import run_owner
 lazy from swarmpy.sim.scenarios.paths import PathScenario
 lazy from swarmpy.sim.scenarios.releases import ReleaseScenario
 lazy from swarmpy.sim.scenarios.repairs import run_repairs
@@ -40,6 +41,7 @@ SCENARIOS = (
     "slow-nodes",
     "paths",
     "repairs",
+    "owner",
 )
 
 
@@ -104,6 +106,8 @@ def run_seed(
             if workers is None:
                 workers = max(0, (3, 3, 3, 3, 4, 4)[seed % 6] - managers)
             outcome = run_repairs(seed, managers=managers, workers=workers, faults=faults, sink=sink)
+        elif scenario == "owner":
+            outcome = run_owner(seed, managers=managers, workers=workers, faults=faults, sink=sink)
         elif scenario != "consensus":
             outcome = _deployment_scenario(scenario)(
                 seed,

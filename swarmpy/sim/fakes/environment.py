@@ -261,7 +261,7 @@ class Simulation:
         self.net = SimNet(self.loop, f"{seed} net", self.trace)
         self.acme = SimAcme(SimClock(lambda: self.loop.now).now)
         self.messenger = SimMessenger()
-        self.restic = SimRestic()
+        self.restic = SimRestic(lambda: (machine.volumes for machine in self.machines.values()))
         self.git = SimGit()
         self.dns = SimDns(self.make_rng("dns-provider"))
         self.tunnels: list[SimTunnel] = []

@@ -54,9 +54,11 @@ class OperatedScenario(ABC):
 
     async def _program(self, machine: SimMachine) -> None:
         """Run a daemon. Without a state, m1 creates or restores the cluster and the others join it."""
-        node = Node(SimDependencies(machine, RaftSettings(), lambda *_: None))
+        dependencies = SimDependencies(machine, RaftSettings(), lambda *_: None)
+        node = Node(dependencies)
         first = self.sim.machines["m1"]
         machine.program_state |= {"node": node, "leads": lambda: _leader_state(node) is not None}
+        machine.program_state["dependencies"] = dependencies
         await node.start()
         here = machine.address
         if node.view().state == "inactive" and machine is first and self._backup is not None:

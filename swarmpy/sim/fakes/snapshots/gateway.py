@@ -1,7 +1,7 @@
 """Simulated `Gateway`, for a fake restic that keeps all repositories' snapshots in one table."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from itertools import count
 
@@ -13,8 +13,9 @@ from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.ports import Channel, Stream
 
-Upload = tuple[str, str, bytes, "asyncio.Future[str]"]
-"""A file's directory, name and content, and the error in storing it if there is one."""
+type Work = Callable[[Session], Awaitable[bool]]
+type Request = tuple[Work, asyncio.Future[bool | ResticError]]
+"""What a node wants of the built-in repository, and the outcome."""
 
 
 class SimGateway:
@@ -25,13 +26,13 @@ class SimGateway:
         self._numbers = count()
         self._grants: dict[str, Grant] = {}
         """The grants in effect, by the location that the node was told."""
-        self._uploads: dict[str, asyncio.Queue[Upload]] = {}
+        self._requests: dict[str, asyncio.Queue[Request]] = {}
         """By the same locations, the way to the manager for a grant in the built-in repository."""
         self.store: NodeStore | None = None
 
     def is_built_in(self, repository: Repository) -> bool:
         """Return whether `repository` is the built-in one, or a grant in it."""
-        return repository.is_built_in or repository.location in self._uploads
+        return repository.is_built_in or repository.location in self._requests
 
     def session(self) -> AbstractAsyncContextManager[Session]:
         """Open the built-in repository."""
@@ -39,29 +40,49 @@ class SimGateway:
         return self.store.session()
 
     async def put(self, repository: Repository, name: str, content: bytes) -> None:
-        """Store a file in the built-in repository, on a node through the manager that has granted that."""
+        """Store a file in the built-in repository."""
+        directory = self.directory(repository)
+
+        async def write(session: Session) -> bool:
+            if not repository.is_built_in and await session.read(directory, "config") is None:
+                await session.write(directory, "config", b"config")
+            await session.write(directory, name, content)
+            return True
+
+        await self._in_session(repository, write)
+
+    async def has(self, repository: Repository, name: str) -> bool:
+        """Return whether a file of the built-in repository can be read."""
+        directory = self.directory(repository)
+
+        async def read(session: Session) -> bool:
+            return await session.read(directory, name) is not None
+
+        return await self._in_session(repository, read)
+
+    async def _in_session(self, repository: Repository, work: Work) -> bool:
+        """Run `work`, for a node on the manager that has granted it access."""
         if repository.is_built_in:
             async with self.session() as session:
-                await session.write(self.directory(repository), name, content)
-            return
-        outcome = asyncio.get_running_loop().create_future()
-        self._uploads[repository.location].put_nowait((self.directory(repository), name, content, outcome))
-        if error := await outcome:
-            raise ResticError(error)
+                return await work(session)
+        outcome: asyncio.Future[bool | ResticError] = asyncio.get_running_loop().create_future()
+        self._requests[repository.location].put_nowait((work, outcome))
+        result = await outcome
+        if isinstance(result, ResticError):
+            raise ResticError(str(result))
+        return result
 
-    async def _pass_on(self, uploads: asyncio.Queue[Upload]) -> None:
+    async def _pass_on(self, requests: asyncio.Queue[Request]) -> None:
         while True:
-            directory, name, content, outcome = await uploads.get()
-            failure = ""
+            work, outcome = await requests.get()
+            result: bool | ResticError
             try:
                 async with self.session() as session:
-                    if await session.read(directory, "config") is None:
-                        await session.write(directory, "config", b"config")
-                    await session.write(directory, name, content)
+                    result = await work(session)
             except ResticError as error:
-                failure = str(error)
+                result = error
             if not outcome.done():
-                outcome.set_result(failure)
+                outcome.set_result(result)
 
     def directory(self, repository: Repository) -> str:
         """Return the directory behind `repository`. Raises ResticError if its grant has ended."""
@@ -106,9 +127,9 @@ class SimGateway:
         await stream.recv()
         own = {f"rest:{next(self._numbers)}": grant for grant in grants}
         self._grants |= own
-        uploads = asyncio.Queue[Upload]()
-        self._uploads |= {key: uploads for key, grant in own.items() if grant.storage.is_built_in}
-        passing = asyncio.create_task(self._pass_on(uploads))
+        requests = asyncio.Queue[Request]()
+        self._requests |= {key: requests for key, grant in own.items() if grant.storage.is_built_in}
+        passing = asyncio.create_task(self._pass_on(requests))
         ended = asyncio.Event()
 
         async def watch() -> None:

@@ -1,9 +1,9 @@
-"""Simulated `Restic` and `LiveVolumes`, as far as taking snapshots and their retention need."""
+"""Simulated `Restic` and `LiveVolumes`, as far as snapshots, their retention and restores of volumes need."""
 
 import asyncio
 import copy
 import hashlib
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from itertools import count
@@ -23,12 +23,14 @@ from swarmpy.sim.fakes.volumes import VolumeStorage
 
 LATENCY = 0.1
 """Seconds for a restic command, and for a pass of a copy."""
+RESTORE_SECONDS = 1.0
 
 
 class SimRestic:
-    """The repositories that all machines share."""
+    """The repositories that all machines share. `storages` returns the machines' volumes."""
 
-    def __init__(self) -> None:
+    def __init__(self, storages: Callable[[], Iterable[VolumeStorage]] = tuple) -> None:
+        self._storages = storages
         self.stored: dict[str, ResticSnapshot] = {}
         self.files: dict[str, bytes] = {}
         """The content of each restic snapshot that was ever stored."""
@@ -107,6 +109,19 @@ class SimRestic:
         if snapshot not in self.stored and snapshot not in self.on_nodes:
             raise ResticError(f"no matching ID found for prefix {snapshot[:8]}")
         yield self.files[snapshot]
+
+    async def restore(self, repository: Repository, snapshot: str, target: str) -> None:
+        """Fill the staging space whose path is `target`."""
+        await asyncio.sleep(RESTORE_SECONDS)
+        is_stored = snapshot in self.stored
+        if self.gateway.is_built_in(repository):
+            is_stored = await self.gateway.has(repository, f"snapshots/{snapshot}")
+        if not is_stored:
+            raise ResticError(f"no matching ID found for prefix {snapshot[:8]}")
+        for storage in self._storages():
+            for staging in storage.staging:
+                if staging.path == target:
+                    staging.data = self.files[snapshot]
 
     async def forget(self, repository: Repository, snapshots: Sequence[str]) -> None:
         """Remove snapshots one by one, so that a crash can fall between two."""

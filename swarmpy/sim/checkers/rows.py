@@ -1,0 +1,154 @@
+"""The model of the owner's scenario: which rows each volume had at each moment, and what was promised.
+
+It knows only what the applications wrote and what commands printed, and nothing of the cluster state.
+A volume has one row per line, such as `acme 17 migrated:3`: the stack, a number, and what wrote it.
+"""
+
+import math
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+
+from swarmpy.sim.fakes.environment import Simulation
+
+DAY = 86400.0
+WEEK = 7 * DAY
+UNACKNOWLEDGED = b"unacknowledged"
+"""Ends a row that no client knows of."""
+
+type Contents = Mapping[str, frozenset[bytes]]
+"""By volume, each content that it may have."""
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """A volume's content from a time on."""
+
+    at: float
+    content: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Replacement:
+    """An application has found other rows than it left. `since` is when it last saw the old ones."""
+
+    volume: str
+    old: bytes
+    new: bytes
+    since: float
+    at: float
+
+
+@dataclass(slots=True)
+class WayBack:
+    """A command, and the rows that it promises to `user`."""
+
+    command: str
+    user: str
+    stack: str
+    contents: Contents
+    printed_at: float
+    life: float = WEEK
+    """Seconds for which it must work. Later it may be refused, but never give other rows."""
+    source: str = field(default="", compare=False)
+
+    def __str__(self) -> str:
+        return f"'{self.command}' (from {self.source} at {self.printed_at:.0f} s)"
+
+
+def describe(content: bytes) -> str:
+    """Name a content by its last row, which no other content ends with."""
+    rows = content.splitlines()
+    return f"{len(rows)} rows up to '{rows[-1].decode()}'" if rows else "no rows"
+
+
+def describe_all(contents: frozenset[bytes]) -> str:
+    """Name the shortest and the longest of some contents."""
+    ordered = sorted(contents, key=lambda content: (len(content), content))
+    return " to ".join(dict.fromkeys(describe(content) for content in (ordered[0], ordered[-1])))
+
+
+def stacks_in(content: bytes) -> set[str]:
+    """Return the stacks whose rows a content has."""
+    return {row.split()[0].decode() for row in content.splitlines()}
+
+
+class Ledger:
+    """The history of each volume, as its application saw it. Times include the days that were skipped."""
+
+    def __init__(self, sim: Simulation) -> None:
+        self._sim = sim
+        self.skipped = 0.0
+        self._versions: dict[str, list[Version]] = defaultdict(lambda: [Version(-math.inf, b"")])
+        self._replacements: list[Replacement] = []
+
+    @property
+    def now(self) -> float:
+        """The present time."""
+        return self._sim.loop.now + self.skipped
+
+    def content(self, volume: str) -> bytes:
+        """Return what the volume had when its application last saw it."""
+        return self._versions[volume][-1].content
+
+    def read(self, stack: str, volume: str, content: bytes) -> None:
+        """Record what an application has found in its volume."""
+        last = self._versions[volume][-1]
+        if content == last.content:
+            return
+        self._sim.trace.emit("model", f"{volume} had {describe(last.content)}, and has {describe(content)}")
+        if others := stacks_in(content) - {stack}:
+            self._sim.report_violation("own-rows", f"volume {volume} has rows of stack {min(others)}")
+        self._versions[volume].append(Version(self.now, content))
+        if not _only_unacknowledged_lost(last.content, content):
+            self._replacements.append(Replacement(volume, last.content, content, last.at, self.now))
+
+    def write(self, volume: str, row: bytes) -> bytes:
+        """Record a new row, and return the volume's content with it."""
+        content = self.content(volume) + row + b"\n"
+        self._versions[volume].append(Version(self.now, content))
+        return content
+
+    def between(self, volume: str, start: float, end: float = math.inf) -> frozenset[bytes]:
+        """Return each content that the volume had from `start` until just before `end`."""
+        found = set()
+        for version in reversed(self._versions[volume]):
+            if version.at < end:
+                found.add(version.content)
+            if version.at < start:
+                break
+        return frozenset(found)
+
+    def take_replacements(self) -> list[Replacement]:
+        """Return the replacements since the last call."""
+        taken, self._replacements = self._replacements, []
+        return taken
+
+    def check_outcome(
+        self, promised: Contents, replacements: list[Replacement], start: float, *, succeeded: bool
+    ) -> Iterator[tuple[str, str]]:
+        """Yield the rule and the details of each violation by a command that began at `start`."""
+        for one in replacements:
+            change = f"volume {one.volume} went from {describe(one.old)} to {describe(one.new)}"
+            if one.volume not in promised:
+                yield "no-lost-row", f"{change}, which nobody asked for"
+            elif one.new not in promised[one.volume]:
+                yield "exact-rows", f"{change}, instead of {describe_all(promised[one.volume])}"
+        missed = [name for name, wanted in promised.items() if wanted.isdisjoint(self.between(name, start))]
+        if missed and succeeded:
+            yield (
+                "exact-rows",
+                f"it succeeded, but volume {missed[0]} lacks {describe_all(promised[missed[0]])}",
+            )
+        if missed and replacements:
+            yield "one-instant", f"volume {replacements[0].volume} went back, and {missed[0]} did not"
+        if replacements:
+            first = min(replacements, key=lambda one: one.at)
+            last = max(replacements, key=lambda one: one.since)
+            if last.since > first.at:
+                yield "one-instant", f"the old {last.volume} was written to after the new {first.volume}"
+
+
+def _only_unacknowledged_lost(old: bytes, new: bytes) -> bool:
+    lost = old.removeprefix(new).splitlines()
+    return old.startswith(new) and all(row.endswith(UNACKNOWLEDGED) for row in lost)

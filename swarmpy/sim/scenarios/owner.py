@@ -1,0 +1,195 @@
+"""The owner scenario: users deploy, roll back, restore, import, move and remove data through the real CLI.
+
+The cluster has default settings, and so the built-in repository. Faults strike while the commands run.
+sim/checkers/rows.py has the model, and sim/workloads/owner.py the users.
+"""
+
+import asyncio
+import shlex
+from collections.abc import Callable, Iterator, Sequence
+from itertools import count
+
+from swarmpy.model.commands import CreateUser
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, User
+from swarmpy.plan.releases import history
+from swarmpy.ports import ControlPlane
+from swarmpy.sim.checkers.rows import Ledger
+from swarmpy.sim.fakes.api import Connection, SimApi
+from swarmpy.sim.fakes.environment import Simulation
+from swarmpy.sim.fakes.terminal import Output, run_command, simulated_clients
+from swarmpy.sim.faults.base import REGISTRY
+from swarmpy.sim.faults.nemesis import Nemesis
+from swarmpy.sim.mutants.base import Patch, patched
+from swarmpy.sim.scenarios.operated import SETTLE_TIMEOUT, OperatedScenario
+from swarmpy.sim.scenarios.outcome import Outcome
+from swarmpy.sim.scenarios.volumes import FAULTS
+from swarmpy.sim.workloads.owner import DEPLOYER, Owner
+from swarmpy.sim.workloads.shops import BAD_WEB, Applications
+from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams import backup_file
+
+SHAPES = ((1, 1), (1, 2), (1, 0), (1, 2), (3, 0))
+"""Managers and workers, by seed."""
+STEPS, FINAL_WAYS_BACK = 8, 2
+FAULT_DELAYS = (0.02, 0.2, 0.6, 1.2, 2.0, 4.0)
+"""Seconds from the start of a command to its fault, give or take a half."""
+WRITE_INTERVAL = 1.0
+SHORTCUTS: list[Patch] = [(backup_file, "write", lambda *_: b"")]
+"""scrypt is slow, and nobody restores the cluster's state."""
+
+
+class OwnerScenario(OperatedScenario):
+    """One step of a user at a time. After each, the cluster must come to rest."""
+
+    def __init__(
+        self,
+        seed: int,
+        managers: int,
+        workers: int,
+        faults: Sequence[str],
+        sink: Callable[[str], None] | None,
+    ) -> None:
+        sim = Simulation(seed, sink=sink, max_time=4 * STEPS * SETTLE_TIMEOUT)
+        super().__init__(sim, sim.make_rng("cluster"), managers, workers)
+        self._faults = faults
+        self._nemesis = Nemesis(sim, ())
+        self._pids = count(100)
+        self._written_at = 0.0
+        self._is_recovering = False
+        """Whether a fault has struck since the cluster was last at rest."""
+        ledger = Ledger(sim)
+        self._applications = Applications(sim, ledger)
+        self.owner = Owner(sim, sim.make_rng("owner"), self, ledger, self._applications)
+
+    def _check(self) -> None:
+        if self.sim.loop.now >= self._written_at + WRITE_INTERVAL:
+            self._written_at = self.sim.loop.now
+            self._applications.write_rows()
+
+    async def run_cli(self, user: str, command: str, stdin: bytes = b"") -> Output:
+        """Run a command line on a manager. It must end."""
+        machine = self._rng.choice([one for one in self.sim.with_role("manager") if one.running])
+        pid = next(self._pids)
+
+        async def connect() -> Connection:
+            held = machine.program_state
+            if "node" not in held:
+                raise ConnectionRefusedError
+            if "api" not in held:
+                held["api"] = SimApi(machine, held["node"], held["dependencies"])
+            api: SimApi = held["api"]
+            return await api.connect(self._state.users.get(user), pid)
+
+        self.sim.trace.emit(user, f"{machine.name}$ {command}")
+        try:
+            async with asyncio.timeout(SETTLE_TIMEOUT):
+                output = await run_command(shlex.split(command)[1:], machine.clock, connect, stdin)
+        except TimeoutError:
+            self.sim.report_violation("not-stuck", f"'{command}' has not ended in {SETTLE_TIMEOUT:g} s")
+            return Output(1, "")
+        for line in (*output.text.splitlines(), f"exit code {output.code}"):
+            self.sim.trace.emit(user, f"  {line}")
+        self._completed += not output.code
+        return output
+
+    async def strike(self) -> None:
+        """Inject a fault soon, and undo it after a while."""
+        rng = self.sim.fault_rng
+        if not self._faults:
+            return
+        await asyncio.sleep(rng.choice(FAULT_DELAYS) * rng.uniform(0.5, 1.5))
+        name = rng.choice(self._faults)
+        self.sim.trace.emit("nemesis", name)
+        if undo := REGISTRY[name].inject(self.sim, None, rng):
+            self._nemesis.injected[name] = self._nemesis.injected.get(name, 0) + 1
+            await asyncio.sleep(rng.uniform(1.0, 15.0))
+            undo()
+            self._is_recovering = True
+
+    async def settle(self) -> None:
+        """End all faults, and wait until nothing has been under way for a moment."""
+        is_recovering = self._is_recovering or len(self.sim.running) < len(self.sim.machines)
+        self._is_recovering = False
+        self.sim.heal()
+        deadline = self.sim.loop.now + SETTLE_TIMEOUT
+        quiet_since = self.sim.loop.now
+        while self.sim.loop.now < quiet_since + (5.0 if is_recovering else 1.0):
+            await asyncio.sleep(0.5)
+            if problem := next(self._unsettled(), None):
+                quiet_since = self.sim.loop.now
+                if quiet_since > deadline:
+                    self.sim.report_violation("not-stuck", f"{SETTLE_TIMEOUT:g} s after a command: {problem}")
+
+    def _unsettled(self) -> Iterator[str]:
+        state = self._state
+        yield from self._missing_nodes()
+        yield from (f"release {one.number} of {one.stack} has not ended" for one in history.running(state))
+        yield from (f"snapshot {one.id} has not ended" for one in state.snapshots if not one.ended)
+        busy = (*state.held_volumes(), *state.moving_volumes())
+        yield from (f"volume {one.name} is held or being moved" for one in busy)
+        for volume in state.restoring_volumes():
+            if volume.restore is not None and volume.restore.phase != "failed":
+                yield f"volume {volume.name} is being restored"
+        for service in state.services:
+            if not service.view.is_job and not self._is_at_rest(service):
+                yield f"service {service.name} does not run"
+        for shop in self.owner.shops:
+            if not history.service_names(state, shop.name) and self._applications.running(shop.name, "db"):
+                yield f"stack {shop.name} is removed, and still runs"
+
+    def _is_at_rest(self, service: Service) -> bool:
+        """Return whether the service runs, or has a reason not to."""
+        tasks = sorted(self._state.tasks_of(service.id), key=lambda task: task.created_at)
+        stack, _, name = service.name.rpartition("_")
+        running = [
+            one for _, one in self._applications.running(stack, name) if not one.image.startswith(BAD_WEB)
+        ]
+        if running and any(task.status.state is task.desired is TaskState.RUNNING for task in tasks):
+            return True
+        is_paused = service.update is not None and "paused" in service.update.state
+        return is_paused and service.view.task_template.container.image.startswith(BAD_WEB)
+
+    async def main(self) -> None:
+        """Form the cluster, and let the users work."""
+        self.sim.heal()
+        await self._wait_for(self._missing_nodes)
+        await self._attempt(_create_deployer)
+        await self.settle()
+        await self.owner.begin()
+        for _ in range(STEPS):
+            await self.owner.step()
+        await self.owner.finish(FINAL_WAYS_BACK)
+
+
+async def _create_deployer(control: ControlPlane, _state: ClusterState) -> None:
+    await control.submit(
+        CreateUser(
+            user=User(
+                id=DEPLOYER, name=DEPLOYER, role="deployer", stacks=("acme",), grants=("route:acme.test",)
+            )
+        )
+    )
+
+
+def run_owner(
+    seed: int,
+    *,
+    managers: int | None,
+    workers: int | None,
+    faults: Sequence[str] | None,
+    sink: Callable[[str], None] | None,
+) -> Outcome:
+    """Run a seed. What is None follows from it."""
+    shape = SHAPES[seed % len(SHAPES)]
+    scenario = OwnerScenario(
+        seed,
+        managers or shape[0],
+        shape[1] if workers is None else workers,
+        FAULTS if faults is None else faults,
+        sink,
+    )
+    with simulated_clients(), patched(SHORTCUTS):
+        outcome = scenario.run()
+    outcome.features = dict(sorted(scenario.owner.counts.items()))
+    return outcome

@@ -1,0 +1,386 @@
+"""An owner and a deployer, who look after their stacks' data with the CLI and run the commands it prints."""
+
+import asyncio
+import math
+import random
+import re
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field, replace
+from typing import Protocol
+
+from swarmpy.sim.checkers.rows import DAY, Contents, Ledger, Replacement, WayBack
+from swarmpy.sim.fakes.environment import Simulation
+from swarmpy.sim.fakes.terminal import Output
+from swarmpy.sim.workloads.shops import BAD_JOB, BAD_WEB, Applications, Code, Shop
+
+OWNER, DEPLOYER = "root", "dana"
+RECEIVER = "json://owner.test"
+FAULT_RATE = 0.4
+"""The share of commands during which a fault strikes."""
+HOUR = 3600.0
+KEPT_RELEASES = 10
+_COMMITS: tuple[dict[str, str], ...] = ({}, {}, {"job": BAD_JOB}, {"job": BAD_JOB}, {"web": BAD_WEB})
+"""The images that are broken in a commit."""
+_ROLLBACK = re.compile(r"swarmpy stack rollback --data --to \d+(?: acme\w*)+")
+_RESTORE = re.compile(r"swarmpy snapshot restore(?: --overwrite| --(?:at|from|node) [\w:-]+)+ (acme\w+)")
+_SNAPSHOT_ID = re.compile(r"\b[Ss]napshot ([0-9a-z]{12,25})\b")
+
+
+class Cluster(Protocol):
+    """What the scenario does for the users."""
+
+    async def run_cli(self, user: str, command: str, stdin: bytes = b"") -> Output:
+        """Run a command line on a manager."""
+
+    async def strike(self) -> None:
+        """Inject a fault soon, and undo it after a while."""
+
+    async def settle(self) -> None:
+        """End all faults, and wait until no operation is under way."""
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """What came of a command. `is_disturbed` means that a fault may explain a failure."""
+
+    output: Output
+    is_disturbed: bool
+    replacements: list[Replacement]
+
+
+@dataclass(slots=True)
+class _Releases:
+    """What a user remembers of a stack's releases."""
+
+    code: Code = field(default_factory=Code)
+    undo: WayBack | None = None
+    """What a plain `rollback --data` must give, or None if the manual leaves that open."""
+    is_failing: bool = False
+
+
+class Owner:
+    """Takes one step at a time, and checks its outcome against the ledger."""
+
+    def __init__(
+        self,
+        sim: Simulation,
+        rng: random.Random,
+        cluster: Cluster,
+        ledger: Ledger,
+        applications: Applications,
+    ) -> None:
+        self._sim = sim
+        self._rng = rng
+        self._cluster = cluster
+        self._ledger = ledger
+        self._applications = applications
+        self.shops = (
+            Shop("acme", DEPLOYER, rng.random() < 0.5),
+            Shop("acme_prod", OWNER, rng.random() < 0.5),
+        )
+        self._releases = {shop.name: _Releases() for shop in self.shops}
+        self._ways_back: list[WayBack] = []
+        self._version = 1
+        self.counts = Counter[str]()
+        steps: dict[Callable[[Shop], Awaitable[None]], int] = {
+            self._release: 5,
+            self._change_setting: 1,
+            self._undo_releases: 2,
+            self._go_back: 5,
+            self._take_snapshot: 2,
+            self._import: 1,
+            self._move: 2,
+            self._remove: 1,
+            self._skip_time: 1,
+        }
+        self._steps = [step for step, weight in steps.items() for _ in range(weight)]
+
+    async def begin(self) -> None:
+        """Deploy the stacks."""
+        await self._cluster.run_cli(OWNER, f"swarmpy notify add {RECEIVER}")
+        await asyncio.gather(*(self._deploy(shop) for shop in self.shops))
+        await self._cluster.settle()
+        await self._cluster.run_cli(OWNER, "swarmpy snapshot create")
+
+    async def step(self) -> None:
+        """Do something to a stack, mostly to the same one, so that its steps meet."""
+        favourite = self._sim.make_rng("favourite").choice(self.shops)
+        shop = favourite if self._rng.random() < 0.8 else self._rng.choice(self.shops)
+        await self._rng.choice(self._steps)(shop)
+
+    async def finish(self, count: int) -> None:
+        """Follow some of the ways back that are left."""
+        for way in self._rng.sample(self._ways_back, min(count, len(self._ways_back))):
+            await self._follow(way, may_disturb=False)
+
+    # ------------------------------------------------------------ commands
+
+    async def _run(
+        self, user: str, command: str, promised: Contents, stdin: bytes = b"", *, may_disturb: bool = True
+    ) -> Result:
+        """Run a command, perhaps under a fault. It must replace what is `promised`, or nothing."""
+        start = self._ledger.now
+        is_disturbed = may_disturb and self._rng.random() < FAULT_RATE
+        running = asyncio.create_task(self._cluster.run_cli(user, command, stdin))
+        if is_disturbed:
+            await self._cluster.strike()
+        output = await running
+        await self._cluster.settle()
+        replacements = self._check(command, promised, start, succeeded=output.code == 0)
+        if replacements and output.code and not is_disturbed:
+            self._violate("exact-rows", f"'{command}' failed, but has replaced {replacements[0].volume}")
+        return Result(output, is_disturbed, replacements)
+
+    def _check(self, command: str, promised: Contents, start: float, *, succeeded: bool) -> list[Replacement]:
+        replacements = self._ledger.take_replacements()
+        for rule, text in self._ledger.check_outcome(promised, replacements, start, succeeded=succeeded):
+            self._violate(rule, f"'{command}': {text}")
+        return replacements
+
+    def _violate(self, rule: str, text: str) -> None:
+        self._sim.report_violation(rule, text)
+
+    def _remember(self, shop: Shop, command: str, contents: Contents, source: str) -> WayBack:
+        way = WayBack(command, shop.user, shop.name, contents, self._ledger.now, source=source)
+        self._ways_back.append(way)
+        return way
+
+    async def _note_ways_back(self, shop: Shop, result: Result) -> None:
+        """Find the way back to each content that a command has replaced."""
+        lost = {one.volume: frozenset([one.old]) for one in reversed(result.replacements) if one.old}
+        text = result.output.text
+        returns = [line for line in text.splitlines() if "return to the present" in line]
+        if lost and (command := _ROLLBACK.search("\n".join(returns))):
+            self._remember(shop, command[0], lost, "a rollback")
+            return
+        for volume, contents in lost.items():
+            commands = {found[0] for found in _RESTORE.finditer(text) if found[1] == volume}
+            if not commands and result.is_disturbed and result.output.code:
+                commands = await self._look_up_replaced(shop, volume)
+            if len(commands) != 1:
+                self._violate("way-back", f"{volume} was replaced, with the ways back {sorted(commands)}")
+            for one in commands:
+                self._remember(shop, one, {volume: contents}, "the command that replaced the data")
+
+    async def _look_up_replaced(self, shop: Shop, volume: str) -> set[str]:
+        """Return the way back that the listing has, for a command that was cut off."""
+        command = "swarmpy snapshot ls --format '{{.ID}} {{.Status}} {{.Type}}'"
+        listing = await self._cluster.run_cli(shop.user, command)
+        for line in reversed(listing.text.splitlines()):
+            key, *words = line.replace(",", "").split()
+            if words[:2] in (["complete", "replaced"], ["complete", "removed"]) and {volume, shop.name} & {
+                *words
+            }:
+                return {f"swarmpy snapshot restore --overwrite --at {key} {volume}"}
+        return set()
+
+    # ------------------------------------------------------------ releases
+
+    def _deployment(self, shop: Shop, flags: str = "") -> tuple[str, bytes]:
+        command = f"swarmpy stack deploy --quiet --resolve-image never {flags}-c - {shop.name}"
+        return command, shop.compose_file(self._releases[shop.name].code)
+
+    async def _deploy(self, shop: Shop) -> Output:
+        """Deploy good code without a fault."""
+        output = await self._cluster.run_cli(shop.user, *self._deployment(shop))
+        if output.code:
+            self._violate("not-stuck", f"stack {shop.name} cannot be deployed: {output.text}")
+        return output
+
+    def _commit(self, shop: Shop, **images: str) -> Code:
+        self._version += 1
+        releases = self._releases[shop.name]
+        releases.code = releases.code.with_images(self._version, **images)
+        return releases.code
+
+    async def _release(self, shop: Shop) -> None:
+        """Deploy a new commit. A fix often follows one that fails."""
+        while True:
+            await self._release_once(shop, self._rng.choice(_COMMITS))
+            if self._releases[shop.name].code.is_good or self._rng.random() < 0.5:
+                break
+        if not self._applications.is_serving(shop.name):
+            await self._release_once(shop, {}, may_disturb=False)
+
+    async def _release_once(self, shop: Shop, images: dict[str, str], *, may_disturb: bool = True) -> None:
+        ledger, releases = self._ledger, self._releases[shop.name]
+        code = self._commit(shop, **images)
+        start = ledger.now
+        notified = len(self._sim.messenger.received[RECEIVER])
+        command, file = self._deployment(shop, self._rng.choice(("", "", "--atomic ")))
+        result = await self._run(shop.user, command, {}, file, may_disturb=may_disturb)
+        self.counts["releases"] += 1
+        if code.is_good and result.output.code and not result.is_disturbed:
+            self._violate("not-stuck", f"a good release of {shop.name} failed: {result.output.text}")
+        starts = (at for at, _, image in self._applications.starts if image in (code.job, code.web))
+        first = min(starts, default=math.inf)
+        before = {volume: ledger.between(volume, start, first) for volume in shop.volumes}
+        if first == math.inf or code.is_good == bool(result.output.code):
+            releases.undo = None
+        elif code.is_good or not releases.is_failing:
+            releases.undo = WayBack(
+                f"swarmpy stack rollback --data {shop.name}",
+                shop.user,
+                shop.name,
+                before,
+                start,
+                DAY,
+                "the manual",
+            )
+        releases.is_failing = bool(result.output.code)
+        lines = result.output.text.splitlines()
+        own = [line for line in lines if "undo this release" in line]
+        if first < math.inf and (found := _ROLLBACK.search("\n".join(own))):
+            self._remember(shop, found[0], before, "the deployment")
+        if releases.is_failing and releases.undo and ledger.now - releases.undo.printed_at < DAY - HOUR:
+            status = await self._cluster.run_cli(shop.user, f"swarmpy status {shop.name}")
+            told = [one.body for one in self._sim.messenger.received[RECEIVER][notified:]]
+            text = "\n".join([*(line for line in lines if line not in own), status.text, *told])
+            for printed in sorted(set(_ROLLBACK.findall(text))):
+                if shop.name in printed.split():
+                    way = self._remember(
+                        shop, printed, releases.undo.contents, "the status of a failed release"
+                    )
+                    way.printed_at = releases.undo.printed_at
+
+    async def _change_setting(self, shop: Shop) -> None:
+        releases = self._releases[shop.name]
+        if releases.is_failing or not self._applications.is_serving(shop.name, releases.code.web):
+            return
+        releases.code = replace(releases.code, setting=releases.code.setting + 1)
+        start = self._ledger.now
+        command, file = self._deployment(shop)
+        await self._run(shop.user, command, {}, file, may_disturb=False)
+        if any(at >= start and image == releases.code.job for at, _, image in self._applications.starts):
+            releases.undo = None
+        elif releases.undo is not None:
+            releases.undo = replace(releases.undo, life=0.0)
+
+    # ------------------------------------------------------------ ways back
+
+    async def _undo_releases(self, shop: Shop) -> None:
+        if way := self._releases[shop.name].undo:
+            await self._follow(way)
+
+    async def _go_back(self, shop: Shop) -> None:
+        if ways := [way for way in self._ways_back if way.stack == shop.name]:
+            await self._follow(ways[-1] if self._rng.random() < 0.5 else self._rng.choice(ways))
+
+    async def _follow(self, way: WayBack, *, may_disturb: bool = True) -> None:
+        """Run a way back. It gives what it promised, or fails for a reason and changes nothing."""
+        shop = next(shop for shop in self.shops if shop.name == way.stack)
+        self._sim.trace.emit("model", f"following {way}")
+        result = await self._run(way.user, way.command, way.contents, may_disturb=may_disturb)
+        is_due = self._ledger.now - way.printed_at < way.life - HOUR
+        if result.output.code and not result.is_disturbed and is_due and not await self._is_forgotten(way):
+            self._violate("way-back", f"{way} failed: {result.output.text}")
+        if result.replacements:
+            self.counts["ways back"] += 1
+            self._on_replaced(shop, is_rollback="rollback" in way.command)
+        await self._note_ways_back(shop, result)
+
+    async def _is_forgotten(self, way: WayBack) -> bool:
+        """Return whether the way back names a release that the history need not keep."""
+        if not (target := re.search(r"--to (\d+)", way.command)):
+            return False
+        command = f"swarmpy stack history --format {{{{.Number}}}} {way.stack}"
+        latest = int((await self._cluster.run_cli(way.user, command)).text.split()[-1])
+        return int(target[1]) <= latest - KEPT_RELEASES
+
+    def _on_replaced(self, shop: Shop, *, is_rollback: bool) -> None:
+        releases = self._releases[shop.name]
+        if releases.is_failing or is_rollback:
+            releases.undo = None
+        if is_rollback:
+            releases.is_failing = False
+
+    # ------------------------------------------------------------ volumes
+
+    async def _take_snapshot(self, shop: Shop) -> None:
+        """Take a snapshot, at times while the daemon beside a volume is away, and note its ID."""
+        volume = self._rng.choice(shop.volumes)
+        home = self._applications.home_of(volume)
+        is_away = home is not None and self._can_spare(home.name) and self._rng.random() < 0.5
+        if home is not None and is_away:
+            home.auto_restart = False
+            home.kill()
+            await asyncio.sleep(self._rng.choice((0.0, 12.0)))
+        start = self._ledger.now
+        result = await self._run(OWNER, "swarmpy snapshot create", {}, may_disturb=not is_away)
+        if not (found := _SNAPSHOT_ID.search(result.output.text)):
+            return
+        command = f"swarmpy snapshot restore --overwrite --at {found[1]} {volume}"
+        way = self._remember(shop, command, {volume: self._ledger.between(volume, start)}, "snapshot create")
+        way.life = 0.0
+        if self._rng.random() < 0.5:
+            await self._follow(replace(way, life=0.0 if result.output.code else DAY))
+
+    def _can_spare(self, name: str) -> bool:
+        return self._sim.machines[name].role == "worker" or len(self._sim.with_role("manager")) > 2
+
+    async def _import(self, shop: Shop) -> None:
+        volume = self._rng.choice(shop.volumes)
+        archive = self._applications.new_row(shop.name, b" imported") + b"\n"
+        command = f"swarmpy volume import --overwrite --stop {volume} -"
+        result = await self._run(shop.user, command, {volume: frozenset([archive])}, archive)
+        if result.output.code and not result.is_disturbed:
+            self._violate("not-stuck", f"'{command}' failed: {result.output.text}")
+        if result.replacements:
+            self.counts["imports"] += 1
+            self._on_replaced(shop, is_rollback=False)
+        await self._note_ways_back(shop, result)
+
+    async def _move(self, shop: Shop) -> None:
+        volume = self._rng.choice(shop.volumes)
+        home = self._applications.home_of(volume)
+        if others := [name for name, machine in self._sim.machines.items() if machine is not home]:
+            command = f"swarmpy volume move --overwrite --to {self._rng.choice(others)} {volume}"
+            result = await self._run(OWNER, command, {})
+            if result.output.code and not result.is_disturbed:
+                self._violate("not-stuck", f"'{command}' failed: {result.output.text}")
+            self.counts["moves"] += not result.output.code
+
+    async def _remove(self, shop: Shop) -> None:
+        """Remove a stack and one of its volumes, and deploy it again, before or after the way back."""
+        run = self._cluster.run_cli
+        volume = self._rng.choice(shop.volumes)
+        home = self._applications.home_of(volume)
+        if home is None:
+            return
+        await run(shop.user, f"swarmpy stack rm {shop.name}")
+        await self._cluster.settle()
+        self._ways_back = [
+            way for way in self._ways_back if way.stack != shop.name or "rollback" not in way.command
+        ]
+        self._releases[shop.name] = _Releases(self._commit(shop))
+        start = self._ledger.now
+        old = frozenset([self._ledger.content(volume)])
+        removal = await run(shop.user, f"swarmpy volume rm --force --node {home.name} {volume}")
+        if removal.code or not (found := _RESTORE.search(removal.text)):
+            self._violate("way-back", f"volume rm printed no way back: {removal.text}")
+            return
+        self.counts["removals"] += 1
+        way = self._remember(shop, found[0], {volume: old}, "volume rm")
+        if shop.user != DEPLOYER:
+            await self._try_as_deployer(way, volume)
+        is_restored = self._rng.random() < 0.5
+        if is_restored and (output := await run(shop.user, way.command)).code:
+            self._violate("way-back", f"{way} failed: {output.text}")
+        await self._deploy(shop)
+        await self._cluster.settle()
+        self._check(way.command, {volume: old if is_restored else frozenset([b""])}, start, succeeded=True)
+
+    async def _try_as_deployer(self, way: WayBack, volume: str) -> None:
+        """Have the deployer ask for a removed volume of the other stack, whose name begins with hers."""
+        for command in (way.command, f"swarmpy snapshot restore --as acme_copy {volume}"):
+            if not (await self._cluster.run_cli(DEPLOYER, command)).code:
+                self._violate("own-rows", f"the deployer of another stack has run '{command}'")
+
+    async def _skip_time(self, _shop: Shop) -> None:
+        seconds = HOUR * self._rng.choice((2, 26, 26, 72, 140))
+        self._sim.trace.emit("model", f"{seconds / HOUR:g} hours pass")
+        self._ledger.skipped += seconds
+        for machine in self._sim.machines.values():
+            machine.clock.jump(int(seconds * 1e9))
+        await self._run(OWNER, "swarmpy snapshot create", {}, may_disturb=False)
