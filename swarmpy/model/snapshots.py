@@ -145,6 +145,11 @@ class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     directory: str = ""
     """The directory of the snapshot's repository, or "" for the main one."""
 
+    @property
+    def short_id(self) -> str:
+        """The prefix of its ID by which tags name it."""
+        return self.id[:SHORT_ID_LENGTH]
+
     def values(self, key: str) -> Sequence[str]:
         """Return the values of its tags of the form KEY=VALUE."""
         return self._values.get(key, [])
@@ -183,6 +188,22 @@ class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 def erased_ids(stored: Iterable[ResticSnapshot]) -> set[str]:
     """Return the short IDs of the restic snapshots that were removed on purpose."""
     return {key for item in stored if ERASED in item.tags for key in item.values("erased")}
+
+
+def shrinks_of(manifest: ResticSnapshot) -> dict[str, str]:
+    """Return the `snapshot_id` of each of a manifest's `shrinks`, by the short ID of its restic snapshot."""
+    pairs = (value.partition(":") for value in manifest.values("shrank"))
+    return {key: snapshot_id for key, _, snapshot_id in pairs}
+
+
+class Shrink(msgspec.Struct, frozen=True):
+    """A volume's last snapshot before it shrank by half. The snapshot at `at` (wall-clock ns) found that."""
+
+    volume: str
+    restic_id: str
+    snapshot_id: str
+    size: int
+    at: int
 
 
 class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
@@ -253,6 +274,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     errors: tuple[str, ...] = ()
     """What this snapshot should have stored and did not. It is complete if there are none."""
     scope: SnapshotScope | None = None
+    shrinks: tuple[Shrink, ...] = ()
+    """Each manifest repeats them for a month, so that retention finds them in the newest one's tags."""
 
     @property
     def restic_ids(self) -> tuple[str, ...]:
@@ -277,4 +300,5 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
         scope = self.scope.tags if self.scope else ()
         started = f"started={self.started_at // SECOND}"
         parts = (one.part.tag for one in self.volumes)
-        return (*tags_of(MANIFEST, self.id), *summary, started, *scope, *uses, *parts)
+        shrinks = (f"shrank={one.restic_id[:SHORT_ID_LENGTH]}:{one.snapshot_id}" for one in self.shrinks)
+        return (*tags_of(MANIFEST, self.id), *summary, started, *scope, *uses, *parts, *shrinks)

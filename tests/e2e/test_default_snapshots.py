@@ -2,16 +2,15 @@
 
 import re
 import shlex
-import signal
 
 import pytest
 
-from swarmpy.lab import nodes
 from tests import postgres
 from tests.e2e.cluster import wait_until
 from tests.e2e.database import Database
 from tests.e2e.images import log
 from tests.e2e.private_labs import new_lab
+from tests.e2e.small_disks import move_to_small_disk
 
 pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.full, pytest.mark.timeout(600)]
 
@@ -22,11 +21,6 @@ services:
     environment: {{PGPASSWORD: secret}}
     command: [psql, -h, db, -U, postgres, -c, alter table people drop column name]
     deploy: {{mode: replicated-job}}
-"""
-SMALL_DISK = """
-mkdir /run/small && mount -t tmpfs -o size=700m small /run/small
-mkdir /run/small/docker && cp -a /var/lib/swarmpy /run/small/swarmpy
-for name in docker swarmpy; do mount --bind /run/small/$name /var/lib/$name; done
 """
 GROWTH = """
 for n in $(seq $1); do
@@ -125,13 +119,7 @@ def test_snapshots_fail_no_write_on_a_disk_that_fills():
         return done.returncode == 0
 
     with new_lab("filling", workers=0) as cluster:
-        lab, member = cluster.lab, cluster.lab.node("m1")
-        cluster.kill("m1", "daemon")
-        nodes.signal_program(lab, member, "engine", signal.SIGTERM)
-        wait_until(lambda: nodes.find_program(lab, member, "engine") is None, 30, "the Engine stops")
-        cluster.exec_on("m1", "sh", "-ec", SMALL_DISK)
-        cluster.start_all()
-        wait_until(cluster._is_healthy, 45, "m1 runs on a small disk")
+        move_to_small_disk(cluster, "m1", 700)
         cluster.create("db", "--mount=src=data,dst=/data", "--stop-signal=KILL")
         cluster.wait_running("db", 1, seconds=90)
         (container,) = cluster.container_ids("db", "m1")
@@ -145,7 +133,7 @@ def test_snapshots_fail_no_write_on_a_disk_that_fills():
             assert outcomes[0]
             assert not outcomes[-1]
             status = cluster.swarmpy("status", check=False).stdout
-            assert "no recent snapshot" in status
+            assert "data: No recent snapshot" in status or "last snapshot failed" in status
             shell("rm /data/*[0-8]")
             wait_until(create, 60, "snapshots recover")
             print(cluster.swarmpy("status", check=False).stdout, cluster.swarmpy("volume", "ls").stdout)

@@ -59,6 +59,7 @@ class Snapshots(Feature):
                 problems.lost_copies,
                 restore_problems.restore_problems,
                 store_problems.erased,
+                store_problems.lost_ways_back,
             ),
             notes=(notes.snapshot_notes,),
             gauges=(metrics.snapshot_gauges,),

@@ -177,6 +177,10 @@ class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
     """Whether its retention erases all snapshots of the removed volumes in `scope`."""
     displaced: tuple[str, ...] = ()
     """The volumes whose last snapshot its retention removed, because a disk was short of room."""
+    lost: tuple[str, ...] = ()
+    """Describes the ways back that its retention removed for that reason."""
+    made_room: bool = False
+    """Whether its retention has made room for a volume that it could not store, so that it is repeated."""
     scope: SnapshotScope | None = None
     """None if it is of the whole cluster."""
     copied_at: int = 0

@@ -14,7 +14,7 @@ from swarmpy.model.calls import Empty, NodeCall
 MAX_FILE_BYTES = 128 << 20
 """Both ends keep a file in memory. restic's packs have about 16 MiB."""
 SHARE = 25
-"""The percentage of a disk that the repository may take."""
+"""The percentage of a disk that the repository's history may take, and that one upload may add."""
 PATH = re.compile(
     r"(?:(?P<directory>volumes(?:/[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,254}){3})/)?"
     r"(?P<name>config|(?:data|index|keys|locks|snapshots|uploads|damaged)/(?:[a-z0-9-]{1,64}/){0,2}[a-z0-9]{0,64})"
@@ -33,6 +33,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     share: int = SHARE
     threshold: int = 0
     """A write takes neither the repository over `share` percent of the disk, nor the disk over this."""
+    added: int = 0
+    """The bytes of the upload that a write belongs to, up to its end. They stay within `SHARE`."""
 
 
 class File(msgspec.Struct, frozen=True):
@@ -59,11 +61,17 @@ class Holding(msgspec.Struct, frozen=True, kw_only=True):
     limit: int
     capacity: int
     free: int
+    refused: dict[str, int] = {}
+    """By directory, the `added` of a write that found no room, until the next upload begins."""
 
     @property
     def used(self) -> int:
         """The bytes that its copies take."""
         return sum(copy.size for copy in self.copies.values())
+
+    def ceiling(self, threshold: int) -> int:
+        """Return the bytes that its copies may take before the disk is over `threshold` percent."""
+        return max(0, self.used + self.free - self.capacity * (100 - threshold) // 100)
 
 
 STORE = NodeCall("snapshot.store", Empty, Empty, timeout=None)

@@ -12,6 +12,12 @@ from swarmpy.model.restic import BUILT_IN
 from swarmpy.model.specs import compact_json, swarm_view
 
 SNAPSHOT_SCHEDULE = "@hourly"
+DEFAULT_KEEP_LAST = 5
+"""How many of the newest snapshots are always kept. restic's other rules keep one for each hour or day, so a
+snapshot taken just after an accident would remove the one from before it.
+"""
+BUILT_IN_KEEP = {"last": DEFAULT_KEEP_LAST, "hourly": 24, "daily": 7}
+NEW_REPOSITORY_KEEP = BUILT_IN_KEEP | {"weekly": 4, "monthly": 12}
 
 
 def adopt(cluster: Cluster) -> Cluster:
@@ -21,9 +27,8 @@ def adopt(cluster: Cluster) -> Cluster:
 
 def built_in_snapshots(now: int, repository: Repository) -> SnapshotSettings:
     """Return the settings with which the built-in repository starts."""
-    keep = {"last": 5, "hourly": 24, "daily": 7}
     return SnapshotSettings(
-        repository=repository, schedule=SNAPSHOT_SCHEDULE, keep=keep, since=now, legacy_nodes=()
+        repository=repository, schedule=SNAPSHOT_SCHEDULE, keep=BUILT_IN_KEEP, since=now, legacy_nodes=()
     )
 
 

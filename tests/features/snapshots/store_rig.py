@@ -14,6 +14,7 @@ from swarmpy.model.errors import Unavailable
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.cluster.defaults import with_built_in_repository
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.sim.fakes.snapshots.files import SimFiles
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -30,7 +31,13 @@ class Rig:
         self.time = 1000 * SECOND
         self.state = ClusterState()
         self.make_files, self.files, self.holders = files, {}, {}
-        self.change(Put(with_built_in_repository(self.time, replace(make_cluster(), id="cluster"))))
+        self.change(
+            Put(
+                with_built_in_repository(
+                    self.time, replace(make_cluster(), id="cluster", feature_level=FEATURE_LEVEL)
+                )
+            )
+        )
         self.storage = self.state.cluster.built_in.repository
         self.store = NodeStore(lambda: self)
         self.join(*names)

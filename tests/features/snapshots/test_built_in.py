@@ -218,14 +218,14 @@ async def test_an_outdated_copy_does_not_displace_holders_that_are_down():
     assert await listed(rig) == names
 
 
-async def test_one_of_two_drained_holders_is_replaced():
+async def test_a_drain_leaves_snapshots_alone():
     rig = Rig("m1", "w1", "w2", "w3")
     await save(rig)
     before = rig.placed(OWN)
-    for count, name in enumerate(before):
+    for name in before:
         rig.change(Put(replace(rig.state.nodes[name], spec=json.dumps({"Availability": "drain"}))))
         await rig.tend()
-        assert len(rig.having(OWN) - before) == count
+        assert rig.having(OWN) == before
 
 
 async def test_a_copy_is_not_recorded_while_a_snapshot_writes():
@@ -282,14 +282,56 @@ async def test_a_node_stores_only_a_repositorys_files(name):
             await session.write("", name, b"x")
 
 
-@pytest.mark.parametrize(("others", "room"), [(0, 25), (75, 10)])
-async def test_uploads_stop_at_the_share_and_at_the_threshold(others, room):
+@pytest.mark.parametrize(
+    ("others", "uploads", "limit"), [(0, [26], 25), (0, [24, 24, 3], 50), (75, [9, 2], 10)]
+)
+async def test_an_upload_adds_a_quarter_at_most_and_stops_at_half_and_at_the_threshold(
+    others, uploads, limit
+):
     rig = small("m1", "w1")
     rig.files["m1"].others = others * MIB
-    await save(rig, size=room * MIB - 100)
-    with pytest.raises(ResticError, match=f"no room: snapshots may take {room} MiB"):
-        await save(rig)
+    for size in uploads[:-1]:
+        await save(rig, size=size * MIB)
+    with pytest.raises(ResticError, match=f"no room: snapshots may take {limit} MiB"):
+        await save(rig, size=uploads[-1] * MIB)
     await save(rig, "")  # a manifest, or the lock with which retention frees space
+    (share,) = (await measure(rig)).shares
+    assert share.refused[OWN] // MIB == uploads[-1]
+
+
+async def test_uploads_that_share_a_session_are_counted_apart():
+    rig = small("m1", "w1")
+    async with rig.store.session(for_nodes=True) as session:
+        for name in ("a", "b"):
+            await session.write(OWN, f"locks/{name}", b"lock")
+            await session.write(OWN, f"data/{name}", bytes(20 * MIB))
+            await session.remove(OWN, f"locks/{name}")
+    assert len(rig.files["m1"].stored) == 2
+
+
+async def test_both_holders_keep_their_copies_while_an_upload_is_past_the_share():
+    rig = small("m1", "w1", "w2")
+    for _ in range(2):
+        await save(rig, size=20 * MIB)
+    await rig.tend()
+    assert rig.placed(OWN) == rig.having(OWN) == {"m1", "w2"}
+
+
+@pytest.mark.parametrize("size", [MIB, 20 * MIB])
+async def test_every_manager_has_the_manifests(size):
+    rig = Rig("m1", "m2", "m3", "w1")
+    names = {await save(rig, "", size=size)}
+    assert rig.placed("") == {"m1", "m2", "m3"}
+    rig.set_state("m3", NodeState.DOWN)
+    names.add(await save(rig, ""))
+    rig.set_state("m3", NodeState.READY)
+    rig.join("m4", "m5")
+    assert "Manager without the manifests" in labels(store_risks, rig)
+    await rig.tend()
+    assert rig.placed("") == {"m1", "m2", "m3", "m4", "m5"}
+    for lost in ("m1", "m2", "m4", "m5"):
+        rig.set_state(lost, NodeState.DOWN)
+    assert await listed(rig, "") == names
 
 
 async def test_a_filling_disk_hands_its_copies_over():
@@ -307,7 +349,7 @@ async def test_the_only_copy_is_left_to_retention_until_the_disk_is_almost_full(
     rig.files["m1"].others = 80 * MIB
     await rig.tend()
     (share,) = (await measure(rig)).shares
-    assert share.sizes[OWN] > share.limit == 5 * MIB
+    assert share.sizes[OWN] > share.ceiling == 5 * MIB
     assert not labels(erased, rig)
     rig.files["m1"].others = 86 * MIB
     rig.change(Put(Snapshot(id="run")))  # it waits for no snapshot

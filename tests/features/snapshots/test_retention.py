@@ -1,4 +1,4 @@
-"""Which snapshots expire, and the order in which they give way on a crowded disk."""
+"""Which snapshots expire."""
 
 import json
 import random
@@ -9,7 +9,6 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan import retention
-from swarmpy.features.snapshots.plan.retention import Share
 from swarmpy.model.objects import (
     Cluster,
     Repository,
@@ -18,7 +17,8 @@ from swarmpy.model.objects import (
     SnapshotSettings,
     VolumeSnapshot,
 )
-from swarmpy.model.snapshots import Manifest, ResticSnapshot, SavedCluster
+from swarmpy.model.snapshots import Manifest, ResticSnapshot, SavedVolume
+from swarmpy.plan.cluster.defaults import BUILT_IN_KEEP
 from swarmpy.plan.problem_types import DAY, HOUR, MINUTE
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
@@ -29,11 +29,6 @@ POLICY = {"last": 5, "hourly": 24, "daily": 7}
 
 def manifest(key, age, *tags):
     return ResticSnapshot(id=key, time=NOW - age, host="h", tags=("manifest", *tags))
-
-
-def part(key, name):
-    tags = ("volume", f"volume={name}", "node=n")
-    return ResticSnapshot(id=key, time=0, host="h", tags=tags, directory=name)
 
 
 def kept(stored, policy=POLICY):
@@ -97,42 +92,6 @@ def test_a_policy_keeps_all_that_restic_would(tmp_path):
         }
 
 
-def erase_until_content(state, stored, limit):
-    """Return the steps for a disk on which each snapshot takes 10 bytes, or 50 if it is of `big`."""
-    steps = []
-    while True:
-        sizes = dict.fromkeys(("big", "small", "gone"), 0)
-        for item in stored:
-            if item.directory in sizes:
-                sizes[item.directory] += 50 if item.directory == "big" else 10
-        step = retention.giving_way(state, stored, [Share(limit, sizes)], ())
-        if not step.ids:
-            return steps
-        steps.append((*step.ids, *(f"{name}!" for name in step.unprotected)))
-        stored = [item for item in stored if item.id not in step.ids]
-
-
-@pytest.mark.parametrize(("limit", "count"), [(300, 0), (230, 1), (160, 2), (60, 3), (59, 4), (5, 5)])
-def test_removed_volumes_go_first_then_the_oldest_and_a_last_one_only_over_the_limit(limit, count):
-    names = {"b": "big", "s": "small", "g": "gone", "e": "elsewhere"}
-    stored = [part(f"{letter}{number}", name) for letter, name in names.items() for number in (1, 2, 3)]
-    stored += [
-        manifest(f"m{n}", (4 - n) * HOUR, *(f"uses={letter}{n}" for letter in names)) for n in (1, 2, 3)
-    ]
-    state = state_with(entry("big"), entry("small"), entry("gone", retired=True), entry("elsewhere"))
-    order = [("g1", "g2", "g3"), ("b1", "s1"), ("b2", "s2"), ("b3", "big!"), ("s3", "small!")]
-    assert erase_until_content(state, stored, limit) == order[:count]
-
-
-def test_the_pushed_images_go_before_a_last_snapshot_and_the_cluster_state_stays():
-    images = ResticSnapshot(id="images", time=0, host="h", tags=("cluster", "images=1"))
-    stored = [images, part("b1", "big"), manifest("m", 0, "uses=images", "uses=b1")]
-    step = retention.giving_way(state_with(entry("big")), stored, [Share(50, {"": 10, "big": 50})], ())
-    cluster = SavedCluster(restic_ids=("state", "images"), snapshot_id="m", taken_at=0)
-    whole = Manifest(id="m", cluster_id="c", taken_at=0, cluster=cluster)
-    assert (whole.without(set(step.ids)).restic_ids, whole.without({"state"}).cluster) == (("state",), None)
-
-
 def test_only_the_built_in_repository_erases_removed_volumes_unasked():
     old = NOW - 9 * DAY
     state = state_with(
@@ -159,3 +118,39 @@ def test_what_was_erased_is_no_damage_and_its_note_goes_with_the_last_manifest()
     assert len(retention.missing_parts(stored[::2])) == 1
     assert retention.removable(NOW, stored, []) == []
     assert retention.removable(NOW, stored, ["old"]) == ["old", "note"]
+
+
+def hourly_history(sizes, keep=BUILT_IN_KEEP):
+    """Take a snapshot of a volume each hour with retention, and return the sizes that can be restored."""
+    settings = SnapshotSettings(repository=Repository(location="built-in", password="p"), keep=keep)
+    state, stored, previous, size_of = state_with(), [], None, {}
+    for hour, size in enumerate(sizes):
+        now, key = NOW + hour * HOUR, f"{hour:08}"
+        saved = SavedVolume(
+            name="db", node_id="n", node_name="n", restic_id=key, snapshot_id=key, taken_at=now, size=size
+        )
+        shrinks = retention.shrinks(now, state, previous, {("db", "n"): saved})
+        previous = Manifest(id=key, cluster_id="c", taken_at=now, volumes=(saved,), shrinks=shrinks)
+        size_of[key] = size
+        stored.append(ResticSnapshot(id=key, time=now, host="h", tags=previous.tags))
+        expired = retention.expired(now, stored, keep) - retention.before_shrinks(stored, settings)
+        gone = retention.removable(now, stored, expired)
+        stored = [item for item in stored if item.id not in gone]
+    return [size_of[item.id] for item in stored]
+
+
+@pytest.mark.parametrize(
+    ("after", "days", "is_kept"), [(0, 8, True), (500, 30, True), (501, 8, False), (0, 32, False)]
+)
+def test_the_snapshot_before_a_shrink_by_half_stays_for_a_month(after, days, is_kept):
+    assert (1000 in hourly_history([900, 950, 1000, *[after] * 24 * days])) == is_kept
+
+
+def test_a_policy_that_the_user_has_set_keeps_nothing_for_a_shrink():
+    assert 1000 not in hourly_history([900, 1000, *[0] * 24 * 8], {"last": 5, "daily": 3})
+
+
+def test_a_volume_that_keeps_shrinking_has_few_such_snapshots_and_keeps_the_largest():
+    sizes = hourly_history([900, 1000, *[10, 40] * 12 * 10])
+    assert 1000 in sizes
+    assert len(sizes) <= 24 + 7 + retention.MAX_SHRINKS

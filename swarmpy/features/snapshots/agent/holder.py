@@ -9,7 +9,7 @@ from swarmpy.features.snapshots.plan.placement import LIFETIME
 from swarmpy.features.snapshots.port.store import StoredFiles
 from swarmpy.features.snapshots.streams.store_link import receive_content, send_content
 from swarmpy.model import decoding
-from swarmpy.model.streams.snapshot_store import PATH, Copy, File, Holding, Request
+from swarmpy.model.streams.snapshot_store import PATH, SHARE, Copy, File, Holding, Request
 from swarmpy.ports import Channel, Clock
 
 
@@ -24,6 +24,7 @@ class Holder:
         self._used: int | None = None
         """The bytes of the cluster's files, or None if they must be counted again."""
         self._newest_version = 0
+        self._refused: dict[str, int] = {}
 
     async def serve(self, channel: Channel) -> None:
         """Answer requests until the stream ends."""
@@ -77,7 +78,7 @@ class Holder:
         capacity, free = await self._files.space()
         below_threshold = self._used + free - capacity * (100 - request.threshold) // 100
         limit = max(0, min(capacity * request.share // 100, below_threshold))
-        return Holding(copies=copies, limit=limit, capacity=capacity, free=free)
+        return Holding(copies=copies, limit=limit, capacity=capacity, free=free, refused=self._refused)
 
     async def _survey(self, request: Request) -> Holding:
         await self._remove_former_clusters()
@@ -104,10 +105,15 @@ class Holder:
         self._newest_version = max(self._newest_version, request.version)
         holding = await self._holding(request, {})
         used = (self._used or 0) + len(content)
-        if used > holding.limit:
+        if request.added == len(content):  # another upload begins
+            self._refused.pop(request.directory, None)
+        limit = min(holding.limit, used - request.added + holding.capacity * SHARE // 100)
+        if used > limit:
+            if request.added:
+                self._refused[request.directory] = max(request.added, self._refused.get(request.directory, 0))
             raise OSError(
                 errno.ENOSPC,
-                f"no room: snapshots may take {holding.limit >> 20:,} MiB of its disk; free some space, "
+                f"no room: snapshots may take {limit >> 20:,} MiB of its disk; free some space, "
                 "add a node, or configure a repository",
             )
         await self._files.write(path, content)

@@ -23,15 +23,14 @@ from swarmpy.model.restic import BUILT_IN
 from swarmpy.model.snapshots import host_of
 from swarmpy.model.streams.snapshots import ProbeParams
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.cluster.defaults import SNAPSHOT_SCHEDULE, built_in_snapshots
+from swarmpy.plan.cluster.defaults import (
+    DEFAULT_KEEP_LAST,
+    NEW_REPOSITORY_KEEP,
+    SNAPSHOT_SCHEDULE,
+    built_in_snapshots,
+)
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.fan_out import ask_each
-
-DEFAULT_KEEP_LAST = 5
-"""How many of the newest snapshots are always kept. restic's other rules keep one for each hour or day, so a
-snapshot taken just after an accident would remove the one from before it.
-"""
-NEW_REPOSITORY_KEEP = {"last": DEFAULT_KEEP_LAST, "hourly": 24, "daily": 7, "weekly": 4, "monthly": 12}
 
 
 class Update(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

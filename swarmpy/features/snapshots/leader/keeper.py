@@ -16,6 +16,7 @@ from swarmpy.features.snapshots.streams.store import NodeStore, Session
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import PlaceSnapshots, RecordSnapshot
 from swarmpy.model.errors import ClusterError
+from swarmpy.model.streams.snapshot_store import Holding
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.saved import is_restored, latest_stored
 from swarmpy.state.cluster_state import ClusterState
@@ -26,7 +27,7 @@ logger = logging.getLogger(__name__)
 PRESSED_INTERVAL, UNSETTLED_INTERVAL, IDLE_INTERVAL = 3.0, 60.0, 3600.0
 """Seconds between rounds: while a holder's disk is filling, while something is left to do, and otherwise."""
 RETENTION_INTERVAL = 15.0
-"""Seconds between requests for retention, while a node stays over its limit."""
+"""Seconds between requests for retention, while a disk stays over its threshold."""
 
 
 def _concerns(old: ClusterState, new: ClusterState) -> bool:
@@ -50,6 +51,10 @@ def _is_pressed(state: ClusterState) -> bool:
         state.nodes.get(key) for item in state.snapshot_placements if item.directory for key in item.holders
     )
     return any(node and is_reachable(node) and node.description.disk for node in holders)
+
+
+def _is_over(state: ClusterState, holding: Holding) -> bool:
+    return holding.used > placement.ceiling(state, holding)
 
 
 class StoreKeeper:
@@ -99,7 +104,7 @@ class StoreKeeper:
         layout = placement.plan(state, holdings)
         for directory, wanted in layout.holders.items():
             recorded = holders_of(state, directory)
-            over = {key for key in recorded if key in holdings and holdings[key].used > holdings[key].limit}
+            over = {key for key in recorded if key in holdings and _is_over(state, holdings[key])}
             rest = tuple(key for key in recorded if key in wanted or key not in over)
             if rest != recorded and (not wanted or (directory and holdings.keys() & set(rest))):
                 await self._place(state, directory, rest, when_idle=False)
@@ -117,7 +122,7 @@ class StoreKeeper:
                 logger.warning("snapshots not copied: directory=%s error=%r", directory, str(error))
                 is_settled = False
         await self._erase_unrecorded(session, holdings, layout)
-        if any(any(share.sizes) and sum(share.sizes.values()) > share.limit for share in layout.shares):
+        if any(any(share.sizes) and share.used > share.ceiling for share in layout.shares):
             await self._request_retention()
         return is_settled
 
@@ -172,7 +177,7 @@ class StoreKeeper:
                 present = [one for one in recorded if one in holdings]
                 is_spare = not is_restored(state) and (not recorded or len(present) >= placement.COPIES)
                 is_wanted = key in recorded or (recorded and key in layout.holders.get(directory, (key,)))
-                if key in state.nodes and not is_wanted and (is_spare or holding.used > holding.limit):
+                if key in state.nodes and not is_wanted and (is_spare or _is_over(state, holding)):
                     await session.erase(state, directory, [key])
                     del holding.copies[directory]
 

@@ -1,26 +1,38 @@
 """Removes the snapshots that have expired or must give way, and frees their space."""
 
+import asyncio
 import logging
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.plan import retention
+from swarmpy.features.snapshots.plan import retention, room
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.locks import clear_locks
-from swarmpy.features.snapshots.streams.repository import forget_in_order, write_file
+from swarmpy.features.snapshots.streams.repository import forget_in_order, read_manifest, write_file
 from swarmpy.features.snapshots.streams.store import measure
 from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import RecordSnapshot
 from swarmpy.model.objects import Snapshot, SnapshotSettings
-from swarmpy.model.snapshots import ERASED, SHORT_ID_LENGTH, ResticSnapshot, host_of, tags_of
+from swarmpy.model.snapshots import (
+    ERASED,
+    SHORT_ID_LENGTH,
+    ResticSnapshot,
+    host_of,
+    tags_of,
+    volume_directory,
+)
 from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes.saved import latest_stored
 
 logger = logging.getLogger(__name__)
+
+CLEANUP_WAIT = 6.0
+"""Seconds in which a node whose disk is over the threshold notices that, and removes its local copies."""
 
 
 class Retention:
@@ -83,6 +95,8 @@ class Retention:
     async def _expire(self) -> None:
         state = self._leader.state
         expired = retention.expired(self._now, self._stored, self._settings.keep)
+        expired -= retention.before_shrinks(self._stored, self._settings)
+        expired -= retention.before_failed_releases(self._now, state, self._stored)
         doomed = retention.removable(self._now, self._stored, expired, self._in_use())
         directories = await self._forget(doomed)
         if self._run.errors:  # the storage may be full
@@ -94,15 +108,58 @@ class Retention:
             self._run = replace(self._run, retention="pruned")
 
     async def _make_room(self) -> None:
-        """Erase one step at a time. Snapshots share data, so only a measurement tells what a step freed."""
-        while not self._errors:
+        """Erase one step at a time, once the data that no snapshot uses is gone."""
+        layout = await measure(self._leader)
+        sizes = await self._sizes(layout.shares)
+        refused = {directory for share in layout.shares for directory in share.refused}
+        if unfinished := refused & sizes.failed.keys():
+            await self._prune(unfinished, repack=False)
             layout = await measure(self._leader)
-            step = retention.giving_way(self._leader.state, self._stored, layout.shares, self._in_use())
+        is_pruned = has_waited = False
+        while not self._errors:
+            order = room.Order(self._now, self._leader.state, self._stored, self._in_use())
+            step = order.next_step(layout.shares, sizes)
             if not step.ids:
                 self._run = retention.with_space(self._run, layout.space)
                 return
-            await self._erase(step.ids)
-            self._run = replace(self._run, displaced=(*self._run.displaced, *step.unprotected))
+            is_urgent = any(share.used > share.ceiling for share in layout.shares)
+            if not is_pruned and not is_urgent:
+                is_pruned = True
+                await self._prune({one for share in layout.shares for one in share.sizes}, repack=True)
+            elif is_urgent and (step.lost or step.unprotected) and not has_waited:
+                has_waited = True
+                await asyncio.sleep(CLEANUP_WAIT)
+            else:
+                await self._take(step)
+            layout = await measure(self._leader)
+
+    async def _sizes(self, shares: Sequence[room.Share]) -> room.Sizes:
+        """Return the sizes that decide whether erasing helps an upload that was refused."""
+        failed = {
+            volume_directory(self._cluster_id, one.node_id, one.name): one.size
+            for one in self._run.volumes
+            if one.error
+        }
+        if self._run.errors:  # the cluster state or the images may be among them
+            failed[""] = 0
+        if not failed or not any(share.refused for share in shares):
+            return room.Sizes()
+        last = {}
+        for item in retention.newest(self._stored):
+            manifest = await read_manifest(self._restic, self._repository, item.id)
+            last = {one.directory: one.size for one in manifest.volumes}
+        return room.Sizes(last, {key: size or last.get(key, 0) for key, size in failed.items()})
+
+    async def _take(self, step: room.Step) -> None:
+        """Record a loss before it happens, so that no interruption can keep it from being reported."""
+        run = replace(self._run, displaced=tuple(dict.fromkeys((*self._run.displaced, *step.unprotected))))
+        if gate_is_open(self._leader.state):
+            lost = tuple(dict.fromkeys((*run.lost, *step.lost)))
+            run = replace(run, lost=lost, made_room=run.made_room or step.is_for_upload)
+        if run != self._run:
+            self._run = run
+            await self._record(run)
+        await self._erase(step.ids)
 
     async def _erase(self, ids: Sequence[str]) -> None:
         """Remove restic snapshots that manifests still list, and note that in the repository."""

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from swarmpy import __version__
 from swarmpy.features.snapshots.plan.owners import Owners, stack_of_entry
+from swarmpy.features.snapshots.plan.retention import shrinks
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.plan.selection import Selection
 from swarmpy.model.objects import Snapshot, VolumeSnapshot
@@ -85,6 +86,7 @@ def conclude(
         volumes=tuple(entry for _, entry in sorted(entries.items())),
         errors=tuple(messages),
         scope=run.scope,
+        shrinks=shrinks(now, state, previous, fresh),
     )
     keys = sorted(entries.keys() | errors.keys() | results.selection.excluded)
     return manifest, replace(

@@ -1,17 +1,17 @@
 """Which nodes store each directory of the built-in repository; see docs/design/snapshots.md.
 
-Two nodes hold each, so no move or failover can bring a volume together with its only snapshots.
+Two nodes hold each volume's, so no move or failover can bring a volume together with its only snapshots.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from swarmpy.features.snapshots.plan.retention import CROWDED, Share
+from swarmpy.features.snapshots.plan.room import Share
 from swarmpy.model.labels.disks import DEFAULT_THRESHOLD
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import SECOND
-from swarmpy.model.streams.snapshot_store import Holding
+from swarmpy.model.streams.snapshot_store import SHARE, Holding
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.lineage import predecessors
 from swarmpy.plan.volumes.mounts import node_name
@@ -19,6 +19,8 @@ from swarmpy.plan.volumes.saved import is_restored
 from swarmpy.state.cluster_state import ClusterState
 
 COPIES = 2
+CROWDED = 0.8
+"""The part of a node's limit above which its directories move to nodes with more room."""
 GRACE = 300 * SECOND
 """How long a holder may be down, as for a reboot, before its directories are given to other nodes."""
 LIFETIME = 7 * 24 * 3600 * SECOND
@@ -49,6 +51,16 @@ class Layout:
 def threshold(state: ClusterState) -> int:
     """Return the percentage over which snapshots take no disk. It also applies if cleanups are turned off."""
     return (state.cluster.disk_threshold if state.cluster else 0) or DEFAULT_THRESHOLD
+
+
+def ceiling(state: ClusterState, holding: Holding) -> int:
+    """Return the bytes that a node's copies may take before its disk is over the threshold."""
+    return holding.ceiling(threshold(state))
+
+
+def upload_room(state: ClusterState, holding: Holding) -> int:
+    """Return the bytes that a node still accepts."""
+    return min(2 * holding.capacity * SHARE // 100, ceiling(state, holding)) - holding.used
 
 
 def is_busy(state: ClusterState) -> bool:
@@ -85,7 +97,7 @@ def sources(state: ClusterState, directory: str, holdings: Holdings) -> tuple[st
 def _may_return(state: ClusterState, node_id: str, holdings: Holdings) -> bool:
     if node_id in holdings or (node := state.nodes.get(node_id)) is None:
         return False
-    return is_reachable(node) or state.at < node.status.since + GRACE
+    return is_reachable(node) or (not node.status.has_left and state.at < node.status.since + GRACE)
 
 
 def is_awaited(state: ClusterState, directory: str, holdings: Holdings) -> bool:
@@ -148,10 +160,18 @@ def _ranked(state: ClusterState, directory: str, room: Mapping[str, float]) -> l
 
 def first_holders(state: ClusterState, directory: str, holdings: Holdings) -> tuple[str, ...]:
     """Return the holders for a new directory. The manifests are small, and find room on any disk."""
-    room = {
-        key: one.limit - one.used for key, one in holdings.items() if one.limit > one.used or not directory
-    }
-    return tuple(_ranked(state, directory, room)[:COPIES])
+    usable = {key: one for key, one in holdings.items() if upload_room(state, one) > 0 or not directory}
+    ranked = _ranked(state, directory, {key: one.limit - one.used for key, one in usable.items()})
+    return _enough(state, directory, ranked, COPIES)
+
+
+def _enough(state: ClusterState, directory: str, ranked: Sequence[str], count: int) -> tuple[str, ...]:
+    """Return the first nodes. The manifests go to every manager, since any may be the one that survives."""
+    if directory:
+        return tuple(ranked[:count])
+    managers = [key for key in ranked if state.nodes[key].role is Role.MANAGER]
+    workers = [key for key in ranked if key not in managers]
+    return (*managers, *workers[: max(count - len(managers), 0)])
 
 
 def plan(state: ClusterState, holdings: Holdings) -> Layout:
@@ -188,6 +208,7 @@ def _shares(
     One worker's word therefore does not shorten a history that another node has room for.
     """
     crowded = [key for key, load in loads.items() if sum(load.values()) > CROWDED * holdings[key].limit]
+    crowded += [key for key, holding in holdings.items() if holding.refused and key not in crowded]
     for key in crowded:
         sizes = {
             directory: size
@@ -195,7 +216,9 @@ def _shares(
             if set(holders[directory]) - homes(state, directory) <= set(crowded)
         }
         others = sum(loads[key].values()) - sum(sizes.values())
-        yield Share(max(holdings[key].limit - others, 0), sizes)
+        holding = holdings[key]
+        limit = max(holding.capacity * SHARE // 100 - others, 0)
+        yield Share(sizes, limit, max(ceiling(state, holding) - others, 0), holding.refused)
 
 
 def _choose(
@@ -213,17 +236,19 @@ def _choose(
     spare = {key: left for key, left in room.items() if key not in live and left >= size}
     others = _ranked(state, directory, spare)
     chosen = [key for key in live if room[key] >= 0 and _may_hold(state, directory, key)]
-    can_leave = len(chosen) == COPIES and all(_is_drained(state, key) for key in chosen)
-    if can_leave and others and not _is_drained(state, others[0]):
-        chosen.pop()
     chosen += others
+    has_roomy_holder = bool(chosen)
     for key in live:
         holding = holdings[key]
-        fits = used[key] <= holding.limit and _may_hold(state, directory, key)
+        limit = holding.limit if has_roomy_holder and directory else ceiling(state, holding)
+        fits = used[key] <= limit and _may_hold(state, directory, key)
         is_last = not chosen and holding.free >= min(LAST_RESORT_BYTES, holding.capacity // 20)
         is_needed = not directory and (size <= SMALL_MAIN_BYTES or not chosen)
         if key not in chosen and (fits or is_last or is_needed):
             chosen.append(key)
     if not directory and size <= SMALL_MAIN_BYTES:
         chosen += [key for key in first_holders(state, "", holdings) if key not in chosen]
-    return (*chosen[:wanted], *absent)
+    elif not directory:
+        able = (key for key, holding in holdings.items() if upload_room(state, holding) >= size)
+        chosen += [key for key in able if key not in chosen and state.nodes[key].role is Role.MANAGER]
+    return (*_enough(state, directory, chosen, wanted), *absent)

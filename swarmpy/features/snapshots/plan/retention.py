@@ -1,4 +1,4 @@
-"""Which of a cluster's restic snapshots can go, and which must when a disk is short of room.
+"""Which of a cluster's restic snapshots have expired. plan/room.py has those that must go sooner.
 
 `stored` is the cluster's listing, oldest first, and `in_use` has the IDs that are being restored. Times are
 wall-clock ns.
@@ -6,7 +6,6 @@ wall-clock ns.
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from msgspec.structs import replace
@@ -21,14 +20,21 @@ from swarmpy.model.snapshots import (
     REPLACED,
     SHORT_ID_LENGTH,
     VOLUME,
+    Manifest,
     ResticSnapshot,
+    SavedVolume,
+    Shrink,
     erased_ids,
+    shrinks_of,
     stored_name,
 )
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import EXCLUDED
+from swarmpy.plan.cluster.defaults import BUILT_IN_KEEP, NEW_REPOSITORY_KEEP
 from swarmpy.plan.problem_types import DAY, HOUR
-from swarmpy.plan.volumes.saved import last_good, volume_entries
+from swarmpy.plan.releases.data import unrepaired_failure
+from swarmpy.plan.volumes.lineage import predecessors
+from swarmpy.plan.volumes.saved import Key, last_good, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 PRUNE_INTERVAL = 23 * HOUR
@@ -37,36 +43,17 @@ PROBE_LIFETIME = HOUR
 WEEK = 7 * DAY
 MAX_PER_STACK = 10
 """How many of a stack's snapshots are kept, of those before releases and of those that one user asked for."""
-CROWDED = 0.8
-"""The part of a `Share` above which old snapshots make room for the next."""
+MONTH = 31 * DAY
+MAX_SHRINKS = 5
+"""How many snapshots before a shrink each volume keeps: the latest, and the largest of the others."""
 _PERIODS = {"hourly": "%F %H", "daily": "%F", "weekly": "%G %V", "monthly": "%Y %m", "yearly": "%Y"}
-
-
-@dataclass(frozen=True, slots=True)
-class Share:
-    """The bytes that a disk may hold, and those that it has by repository directory ("" for the main one)."""
-
-    limit: int
-    sizes: Mapping[str, int]
-
-
-@dataclass(frozen=True, slots=True)
-class Step:
-    """Restic snapshots to erase, and the names of the volumes that then have none."""
-
-    ids: Sequence[str] = ()
-    unprotected: Sequence[str] = ()
-
-
-def _short(item: ResticSnapshot) -> str:
-    return item.id[:SHORT_ID_LENGTH]
 
 
 def _manifests(stored: Sequence[ResticSnapshot]) -> list[ResticSnapshot]:
     return [item for item in stored if MANIFEST in item.tags]
 
 
-def _newest(stored: Sequence[ResticSnapshot]) -> list[ResticSnapshot]:
+def newest(stored: Sequence[ResticSnapshot]) -> list[ResticSnapshot]:
     """Return the manifest that lists the last snapshot of every volume, if there is one."""
     return [item for item in _manifests(stored) if REPLACED not in item.tags][-1:]
 
@@ -86,6 +73,59 @@ def expired(now: int, stored: Sequence[ResticSnapshot], policy: Mapping[str, int
         counted = items[-MAX_PER_STACK:] if reason in ("release", "request") else items
         kept.update(item for item in counted if item.time > now - WEEK)
     return {item.id for item in _manifests(stored) if item not in kept}
+
+
+def before_failed_releases(now: int, state: ClusterState, stored: Sequence[ResticSnapshot]) -> set[str]:
+    """Return the IDs of this week's manifests from before the first of a stack's failed releases."""
+    found = set()
+    for item in _manifests(stored):
+        if item.scope and item.scope.reason == "release" and item.time > now - WEEK:
+            failure = unrepaired_failure(state, item.scope.stack)
+            if failure is not None and failure.number == item.scope.release:
+                found.add(item.id)
+    return found
+
+
+def shrinks(
+    now: int, state: ClusterState, previous: Manifest | None, fresh: Mapping[Key, SavedVolume]
+) -> tuple[Shrink, ...]:
+    """Return the past month's snapshots after which a volume had shrunk by half, as by an unnoticed wipe."""
+    if previous is None:
+        return ()
+    found = [one for one in previous.shrinks if one.at > now - MONTH]
+    entries = {(one.name, one.node_id): one for one in previous.volumes}
+    for key, entry in fresh.items():
+        record = state.volume_on(*key)
+        nodes = {entry.node_id, *(predecessors(state, record) if record else ())}
+        earlier = (entries[entry.name, node] for node in sorted(nodes) if (entry.name, node) in entries)
+        last = max(earlier, key=lambda one: one.taken_at, default=None)
+        if last is not None and last.size > 0 and last.size >= 2 * entry.size:
+            found.append(
+                Shrink(last.directory or last.name, last.restic_id, last.snapshot_id, last.size, now)
+            )
+    by_volume = defaultdict[str, list[Shrink]](list)
+    for shrink in found:
+        by_volume[shrink.volume].append(shrink)
+    kept: list[Shrink] = []
+    for *others, latest in by_volume.values():
+        kept += [*sorted(others, key=lambda one: -one.size)[: MAX_SHRINKS - 1], latest]
+    return tuple(sorted(kept, key=lambda one: one.at))
+
+
+def before_shrinks(stored: Sequence[ResticSnapshot], settings: SnapshotSettings) -> set[str]:
+    """Return the IDs of the manifests that restore a volume as it was before a shrink. A policy that the user
+    has set keeps none for that reason.
+    """
+    default = BUILT_IN_KEEP if settings.repository.is_built_in else NEW_REPOSITORY_KEEP
+    found = set[str]()
+    if settings.keep != default:
+        return found
+    for latest in newest(stored):
+        for key, snapshot_id in shrinks_of(latest).items():
+            listing = [item for item in _manifests(stored) if key in item.values("uses")]
+            own = [item for item in listing if snapshot_id in item.values("snapshot")]
+            found.update(item.id for item in (own or listing)[-1:])
+    return found
 
 
 def _kept_by(policy: Mapping[str, int], manifests: Sequence[ResticSnapshot]) -> Iterator[ResticSnapshot]:
@@ -110,13 +150,13 @@ def removable(
     """
     manifests = _manifests(stored)
     complete = [item for item in manifests if "complete" in item.tags and not item.values("reason")]
-    doomed = set(expired) - {item.id for item in _newest(stored) + complete[-1:]}
+    doomed = set(expired) - {item.id for item in newest(stored) + complete[-1:]}
     gone = [item for item in manifests if item.id in doomed]
     kept = {key for item in manifests if item.id not in doomed for key in item.values("uses")}
     notes = [item for item in stored if ERASED in item.tags and kept.isdisjoint(item.values("erased"))]
     kept |= {key[:SHORT_ID_LENGTH] for key in in_use}
-    unlisted = [item for item in stored if _short(item) not in kept]
-    listed = {name for item in stored if _short(item) in kept for name in item.values("volume")}
+    unlisted = [item for item in stored if item.short_id not in kept]
+    listed = {name for item in stored if item.short_id in kept for name in item.values("volume")}
     last = {
         (name, *item.values("node")): item.id
         for item in unlisted
@@ -173,41 +213,6 @@ def snapshots_of(
     return [item.id for item in found if item.id not in in_use]
 
 
-def giving_way(
-    state: ClusterState, stored: Sequence[ResticSnapshot], shares: Sequence[Share], in_use: Collection[str]
-) -> Step:
-    """Return the next snapshots to erase from a crowded share: a removed volume's, or else the oldest.
-
-    Only from a share that is over its limit do the pushed images go, and then a volume's last one, the
-    largest first. No upload takes a share there, so one volume never displaces another's last.
-    """
-    crowded = [one for one in shares if sum(one.sizes.values()) > CROWDED * one.limit]
-    if not crowded:
-        return Step()
-    by_rank = sorted(_manifests(stored), key=lambda item: not item.values("by"))  # a deployer's go first
-    needed_until = {key: 0 if one.values("by") else one.time for one in by_rank for key in one.values("uses")}
-    lasts = {key for item in _newest(stored) for key in item.values("uses")}
-    removed = sorted(removed_volumes(state), key=lambda entry: entry.taken_at)
-    names = {entry.directory: entry.name for entry in volume_entries(state).values()}
-    for share in crowded:
-        listed = (item for item in stored if _short(item) in needed_until and item.id not in in_use)
-        here = [item for item in listed if item.directory in share.sizes]
-        for entry in removed:
-            if ids := snapshots_of(here, [entry], in_use):
-                return Step(ids)
-        if old := {item.id: needed_until[_short(item)] for item in here if _short(item) not in lasts}:
-            oldest = min(old.values())
-            return Step([key for key, time in old.items() if time == oldest])
-        if sum(share.sizes.values()) <= share.limit:
-            continue
-        if images := [item.id for item in here if item.values("images")]:
-            return Step(images)
-        if volumes := [item for item in here if item.directory]:
-            largest = max(volumes, key=lambda item: share.sizes[item.directory])
-            return Step([largest.id], [names.get(largest.directory, largest.directory)])
-    return Step()
-
-
 def without_entries(run: Snapshot, erased: Collection[str]) -> Snapshot:
     """Return `run` as it is once the restic snapshots with these IDs are gone."""
     left = (one for one in run.volumes if not (one.retired and one.restic_id in erased))
@@ -223,7 +228,7 @@ def with_space(run: Snapshot, space: Mapping[str, int]) -> Snapshot:
 
 def missing_parts(stored: Sequence[ResticSnapshot]) -> list[str]:
     """Return a message for each manifest that lists a restic snapshot that is neither there nor erased."""
-    known = {_short(item) for item in stored} | erased_ids(stored)
+    known = {item.short_id for item in stored} | erased_ids(stored)
     return [
         f"snapshot {''.join(item.values('snapshot'))} lacks the restic snapshots {', '.join(lacking)}"
         for item in _manifests(stored)

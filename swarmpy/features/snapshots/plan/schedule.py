@@ -66,7 +66,8 @@ def _entries(state: ClusterState) -> dict[Key, VolumeSnapshot]:
 def due_at(now: int, state: ClusterState) -> int:
     """Return when the next scheduled snapshot is due, or 0. All that were missed are made up for by one.
 
-    A new volume does not wait for the schedule. The built-in repository gets none while there is no data.
+    A new volume does not wait for the schedule, nor does one for which retention has made room. The built-in
+    repository gets none while there is no data.
     """
     settings = settings_of(state)
     if settings is None or settings.suspended or not settings.schedule:
@@ -81,7 +82,8 @@ def due_at(now: int, state: ClusterState) -> int:
     firsts = [
         max(time, last + FIRST_DELAY) for key, time in times.items() if time > last and key not in stored
     ]
-    return min(filter(None, (due, *firsts)), default=0)
+    retries = [run.ended_at for run in state.snapshots if run.made_room and last < run.ended_at <= now]
+    return min(filter(None, (due, *firsts, *retries)), default=0)
 
 
 def rests(entries: Iterable[VolumeSnapshot]) -> dict[Key, int]:

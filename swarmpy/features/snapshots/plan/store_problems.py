@@ -6,6 +6,7 @@ from swarmpy.features.snapshots.plan.placement import holders_of, homes
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.snapshots import stored_name
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
@@ -41,6 +42,25 @@ def erased(facts: Facts) -> Iterator[Problem]:
         )
 
 
+def lost_ways_back(facts: Facts) -> Iterator[Problem]:
+    """Yield an event for each snapshot that was kept as a way back, and had to give way."""
+    for run in facts.state.snapshots:
+        if facts.now < run.updated_at + EVENT_LIFETIME:
+            for number, description in enumerate(run.lost):
+                yield Problem(
+                    kind="snapshot",
+                    subject=f"{run.id}/{number}",
+                    name="Snapshots",
+                    severity="warning",
+                    label="Snapshot erased for disk space",
+                    detail=f"the snapshot of {description} can no longer be restored",
+                    fix=f"to keep more, free some disk space, add a node, or {_ELSEWHERE}",
+                    link="volumes",
+                    delay=0,
+                    occurred_at=run.updated_at,
+                )
+
+
 def is_password_at_risk(state: ClusterState) -> bool:
     """Return whether the password of the built-in repository in use is on one machine only."""
     if (settings := settings_of(state)) is None or not settings.repository.is_built_in:
@@ -68,7 +88,20 @@ def store_risks(facts: Facts) -> Iterator[Problem]:
             fix=f"add a node with free disk space, or {_ELSEWHERE}",
             link="volumes",
         )
-    if len(holders_of(state, "")) == 1 and len(state.nodes) > 1:
+    holders = holders_of(state, "")
+    managers = (node for node in state.nodes if node.role is Role.MANAGER and is_reachable(node))
+    if len(holders) > 1 and (lacking := {node.hostname for node in managers if node.id not in holders}):
+        yield Problem(
+            kind="volume-snapshot",
+            subject="managers",
+            name=listed(lacking),
+            severity="warning",
+            label="Manager without the manifests",
+            detail="if it were the only manager to survive, it could restore no snapshot",
+            fix=f"free some of its disk space, or {_ELSEWHERE}",
+            link="volumes",
+        )
+    if len(holders) == 1 and len(state.nodes) > 1:
         yield Problem(
             kind="volume-snapshot",
             subject="manifests",

@@ -8,6 +8,7 @@ against the hash in its name, so one holder can neither hide nor change a file.
 import asyncio
 import hashlib
 import logging
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
@@ -22,7 +23,8 @@ from swarmpy.model.commands import PlaceSnapshots
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Node
 from swarmpy.model.snapshots import RESTIC_ID, is_volume_directory
-from swarmpy.model.streams.snapshot_store import PATH, File, Holding, Request
+from swarmpy.model.streams.snapshot_store import PATH, SHARE, File, Holding, Request
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.saved import is_restored
 from swarmpy.state.cluster_state import ClusterState
@@ -122,6 +124,10 @@ class Session:
         self._control = control
         self._links = links
         self._for_nodes = for_nodes
+        self._added = Counter[str]()
+        """By directory, the bytes of the upload under way. Several uploads in a row may share a session."""
+        self._locks = defaultdict[str, set[str]](set)
+        """By directory, the locks that it has stored. An upload lasts for as long as there are any."""
 
     async def survey(self, nodes: Sequence[Node]) -> dict[str, Holding]:
         """Return what each of the nodes has, by ID, leaving out those that do not answer."""
@@ -162,10 +168,15 @@ class Session:
 
     async def write(self, directory: str, name: str, content: bytes) -> None:
         """Store a file."""
+        if name.startswith("locks/"):
+            if not self._locks[directory]:
+                self._added[directory] = 0
+            self._locks[directory].add(name)
         await self._change(Request(action="write", directory=directory, name=name), content)
 
     async def remove(self, directory: str, name: str) -> None:
         """Remove a file, if it exists."""
+        self._locks[directory].discard(name)
         await self._change(Request(action="remove", directory=directory, name=name), b"")
 
     async def erase(self, state: ClusterState, directory: str, node_ids: Sequence[str]) -> None:
@@ -221,16 +232,20 @@ class Session:
         state, holders = await self._store.holders(self, request.directory)
         nodes = [node for key in holders if (node := state.nodes.get(key))]
         done, errors = await self._links.ask_all(nodes, self._limited(state, request, content), content)
+        if done:
+            self._added[request.directory] += len(content)
         if failed := set(holders) - done.keys():
             await self._store.strike(request.directory, failed, errors)
 
     def _limited(self, state: ClusterState, request: Request, content: bytes) -> Request:
+        """An upload may go past the share, so that no snapshot is erased before its successor is stored."""
         request = replace(request, version=state.version, threshold=placement.threshold(state))
-        if self._for_nodes:
-            return request
-        if len(content) <= SMALL_FILE_BYTES:
+        if not self._for_nodes and len(content) <= SMALL_FILE_BYTES:
             return replace(request, share=100, threshold=100)
-        return replace(request, share=100) if request.directory else request  # pruning rewrites packs
+        if not self._for_nodes and request.directory:  # pruning rewrites packs
+            return replace(request, share=100)
+        share = 2 * SHARE if gate_is_open(state) else SHARE
+        return replace(request, share=share, added=self._added[request.directory] + len(content))
 
 
 def _is_intact(name: str, content: bytes) -> bool:

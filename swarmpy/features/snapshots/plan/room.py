@@ -1,0 +1,217 @@
+"""Which restic snapshots of the built-in repository give way on a disk, and in which order.
+
+Snapshots share data, so only a measurement tells what an erasure has freed. The leader therefore takes one
+`Step` at a time. `stored` is the cluster's listing, oldest first. Times are wall-clock ns.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import IntEnum
+
+from swarmpy.features.snapshots.plan import retention
+from swarmpy.model.snapshots import MANIFEST, ResticSnapshot, shrinks_of, stored_name
+from swarmpy.plan.problem_types import HOUR
+from swarmpy.plan.volumes.saved import volume_entries
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_WITH_SET_ASIDE = 1.6
+"""The multiple of its limit up to which a disk keeps a history beside data that was set aside."""
+
+
+class Rank(IntEnum):
+    """What a restic snapshot is kept for. The lowest gives way first."""
+
+    HISTORY = 0
+    EARLIER_RELEASE = 1
+    REPLACED = 2
+    LATEST_RELEASE = 3
+    SHRUNK = 4
+    LAST = 5
+
+
+@dataclass(frozen=True, slots=True)
+class Share:
+    """The bytes that a disk has by repository directory ("" for the main one), and those that it may have."""
+
+    sizes: Mapping[str, int]
+    limit: int
+    """History gives way above this. One upload adds no more than this."""
+    ceiling: int
+    """Everything gives way above this, because the disk is then over its threshold."""
+    refused: Mapping[str, int] = field(default_factory=dict)
+    """By directory, the bytes that an upload had reached when there was no room for it."""
+
+    @property
+    def used(self) -> int:
+        """The bytes of all its directories."""
+        return sum(self.sizes.values())
+
+    @property
+    def room(self) -> int:
+        """The bytes that uploads may still add."""
+        return min(2 * self.limit, self.ceiling) - self.used
+
+
+@dataclass(frozen=True, slots=True)
+class Sizes:
+    """By directory, the bytes of each volume's last snapshot, and the present ones of those that failed."""
+
+    last: Mapping[str, int] = field(default_factory=dict)
+    failed: Mapping[str, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """Restic snapshots to erase."""
+
+    ids: Sequence[str] = ()
+    lost: Sequence[str] = ()
+    """A description of each that was a way back."""
+    unprotected: Sequence[str] = ()
+    """The names of the volumes that then have none."""
+    is_for_upload: bool = False
+    """Whether it makes room for a snapshot that has failed."""
+
+
+class Order:
+    """The order in which the listed restic snapshots give way. Those `in_use` never do."""
+
+    def __init__(
+        self, now: int, state: ClusterState, stored: Sequence[ResticSnapshot], in_use: Collection[str]
+    ) -> None:
+        self._now = now
+        manifests = [item for item in stored if MANIFEST in item.tags]
+        by_rank = sorted(manifests, key=lambda item: not item.values("by"))  # a deployer's go first
+        self._times = {
+            key: 0 if one.values("by") else one.time for one in by_rank for key in one.values("uses")
+        }
+        """By short ID, the time of the last manifest that lists it."""
+        self._parts = [item for item in stored if item.short_id in self._times and item.id not in in_use]
+        self._names = {entry.directory: entry.name for entry in volume_entries(state).values()}
+        self._removed = set(retention.snapshots_of(stored, retention.removed_volumes(state), ()))
+        self._ranks = {key: (rank, why) for rank, key, why in sorted(self._ranked(state, manifests))}
+        """By short ID, its highest rank and the reason for that."""
+
+    def _ranked(
+        self, state: ClusterState, manifests: Sequence[ResticSnapshot]
+    ) -> Iterator[tuple[Rank, str, str]]:
+        parts = {item.short_id: item for item in self._parts}
+        latest = {
+            one.scope.stack: one.scope.release
+            for one in manifests
+            if "reason=release" in one.tags and one.scope
+        }
+        unrepaired = retention.before_failed_releases(self._now, state, manifests)
+        for manifest in manifests:
+            scope = manifest.scope
+            if scope is None or scope.reason == "request" or manifest.time < self._now - retention.WEEK:
+                continue
+            rank, why = Rank.REPLACED, f"before it was {scope.reason}"
+            if scope.reason == "release":
+                is_latest = latest[scope.stack] == scope.release or manifest.id in unrepaired
+                rank = Rank.LATEST_RELEASE if is_latest else Rank.EARLIER_RELEASE
+                why = (
+                    f"before release {scope.release} of {scope.stack}"
+                    if scope.release
+                    else "before an update"
+                )
+            names = {stored_name(name) for name, _ in scope.volumes}
+            for key in manifest.values("uses"):
+                if key in parts and not names.isdisjoint(parts[key].values("volume")):
+                    yield rank, key, why
+        for manifest in retention.newest(manifests):
+            for key in shrinks_of(manifest):
+                yield Rank.SHRUNK, key, "before it shrank by half"
+            for key in manifest.values("uses"):
+                if key in parts and parts[key].id in self._removed:
+                    yield Rank.REPLACED, key, "before it was removed"
+                else:
+                    yield Rank.LAST, key, ""
+
+    def next_step(self, shares: Sequence[Share], sizes: Sizes) -> Step:
+        """Return what to erase next, which is nothing once every disk has the room that it needs."""
+        return next((step for share in shares if (step := self._step_on(share, sizes)).ids), Step())
+
+    def _step_on(self, share: Share, sizes: Sizes) -> Step:
+        """History gives way to the limit, the threshold and a refused upload. The latest ways back do so only
+        to the last two, and a volume's last snapshot only to the threshold.
+        """
+        here = [item for item in self._parts if item.directory in share.sizes]
+        is_over = share.used > share.ceiling
+        wants_history, wants_ways_back = self._wants_of_uploads(share, here, sizes)
+        is_for_upload = wants_history and not is_over
+        if not (is_over or wants_history or self._is_crowded(share, here)):
+            return Step()
+        if ids := self._history(here):
+            return Step(ids, is_for_upload=is_for_upload)
+        ranked = [item for item in here if item.directory and item.short_id in self._ranks]
+        ranked.sort(key=lambda item: (self._rank(item), self._times[item.short_id]))
+        if ranked and self._rank(ranked[0]) is Rank.EARLIER_RELEASE:
+            return self._erasing(ranked[0], is_for_upload=is_for_upload)
+        if is_over and (images := [item.id for item in here if item.values("images")]):
+            return Step(images)
+        candidates = [item for item in ranked if self._rank(item) < Rank.LAST]
+        if is_over and not candidates:
+            candidates = ranked
+        if not candidates or not (is_over or wants_ways_back):
+            return Step()
+        first_of_largest = max(candidates, key=lambda item: share.sizes[item.directory])
+        return self._erasing(first_of_largest, is_for_upload=is_for_upload)
+
+    def _rank(self, item: ResticSnapshot) -> Rank:
+        return self._ranks[item.short_id][0] if item.short_id in self._ranks else Rank.HISTORY
+
+    def _erasing(self, item: ResticSnapshot, *, is_for_upload: bool) -> Step:
+        rank, why = self._ranks[item.short_id]
+        name = self._names.get(item.directory) or "".join(item.values("volume"))
+        if rank is Rank.LAST:
+            return Step([item.id], unprotected=[name])
+        return Step([item.id], lost=[f"{name} {why}"], is_for_upload=is_for_upload)
+
+    def _is_crowded(self, share: Share, here: Sequence[ResticSnapshot]) -> bool:
+        """Data that was set aside does not count at first, or it would leave no volume a history."""
+        aside = {item.directory for item in here if self._rank(item) in (Rank.REPLACED, Rank.SHRUNK)}
+        counted = share.used - sum(share.sizes[directory] for directory in aside)
+        return counted > share.limit or share.used > MAX_WITH_SET_ASIDE * share.limit
+
+    def _wants_of_uploads(
+        self, share: Share, here: Sequence[ResticSnapshot], sizes: Sizes
+    ) -> tuple[bool, bool]:
+        """Return whether history, and whether the latest ways back, should give way to a refused upload.
+
+        History does if the upload may then fit. Ways back do only if all of the volume then fits.
+        """
+        erasable = {item.directory for item in here if self._rank(item) is not Rank.LAST}
+        at_most = share.room + sum(share.sizes[directory] for directory in erasable)
+        at_least = share.room + sum(
+            max(share.sizes[directory] - sizes.last.get(directory, 0), 0)
+            for directory in erasable
+            if directory
+        )
+        wants_history = wants_ways_back = False
+        for directory in share.refused.keys() & sizes.failed.keys():
+            refused, size = share.refused[directory], sizes.failed[directory]
+            needed = max(refused, size - sizes.last.get(directory, 0))
+            if needed <= min(share.limit, at_most):
+                wants_history |= share.room < max(needed, 2 * refused)  # so that few attempts are needed
+                wants_ways_back |= bool(directory) and share.room < needed and max(size, needed) <= at_least
+        return wants_history, wants_ways_back
+
+    def _history(self, here: Sequence[ResticSnapshot]) -> list[str]:
+        """Return the history of removed volumes, or else the instant that leaves the smallest gap for its
+        age. The oldest instant goes last.
+        """
+        history = [item for item in here if item.short_id not in self._ranks]
+        if removed := [item.id for item in history if item.id in self._removed]:
+            return removed
+        instants = sorted({self._times[item.short_id] for item in history})
+        if not instants:
+            return []
+        chosen = instants[0]
+        if chosen and len(instants) > 1:
+            neighbours = zip(instants, instants[1:], [*instants[2:], self._now], strict=False)
+            _, chosen = min(
+                ((later - earlier) / (abs(self._now - time) + HOUR), time)
+                for earlier, time, later in neighbours
+            )
+        return [item.id for item in history if self._times[item.short_id] == chosen]
