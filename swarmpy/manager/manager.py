@@ -187,6 +187,7 @@ class Manager:
         on_call("node.attach", self._leader_only(self._original_only(self._attachments.attach)))
         on_call("node.detach", self._leader_only(self._original_only(self._attachments.detach)))
         on_call("node.leave", self._leader_only(self._original_only(self._serve_leave)))
+        on_call("node.hand_over", self._leader_only(self._original_only(self._serve_hand_over)))
         on_call("node.ends", self._leader_only(self._original_only(self._serve_shutdown)))
         on_call("node.probe", self._reachability.serve)
         on_call("node.redirected", self._managers_only(self._cut_nodes.serve))
@@ -413,6 +414,13 @@ class Manager:
     async def _serve_leave(self, peer: Peer, _body: Body) -> Body:
         await self._writer.submit(LeaveCluster(node=peer.node_id))
         return {}
+
+    async def _serve_hand_over(self, peer: Peer, body: Body) -> Body:
+        """A worker is answered only about itself."""
+        caller = self._store.state.nodes.get(peer.node_id)
+        node_id = str(body.get("node")) if caller and caller.role is Role.MANAGER else peer.node_id
+        remaining = [await part.hand_over(node_id) for part in self._parts]
+        return {"remaining": "; ".join(filter(None, remaining))}
 
     async def _serve_shutdown(self, peer: Peer, body: Body) -> Body:
         await self._writer.submit(

@@ -48,6 +48,13 @@ class ManagerPart:
         """Return its findings for `net doctor`, which lists them before the core's of the same kind."""
         return ()
 
+    async def hand_over(self, node_id: str) -> str:
+        """Begin to copy what only a departing node stores. Return what remains, or "" if the node may go.
+
+        Called repeatedly on the leader. Raises FailedPrecondition if it cannot be copied.
+        """
+        return ""
+
     def start(self) -> None:
         """Start the work that goes on whether or not this manager leads."""
 

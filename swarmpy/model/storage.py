@@ -20,6 +20,9 @@ _NETWORK_TYPES = frozenset(
 _TEMPORARY = ("/tmp", "/var/tmp")  # noqa: S108 - only compared
 _SCRATCH_TREES = (*_TEMPORARY, "/run", "/var/run", "/var/cache", "/var/log")
 _CACHES = frozenset({"Redis", "Valkey", "Memcached"})
+_PERSISTENCE = re.compile(
+    r"""(appendonly|_AOF_ENABLED)[\s="']+yes|--save[\s="']+[1-9]|\.conf\b""", re.IGNORECASE
+)
 _HOST_TREES = (
     *("/boot", "/dev", "/etc/ssl", "/lib", "/proc", "/run/dbus", "/run/systemd", "/run/udev", "/sys"),
     *("/usr/bin", "/usr/lib", "/usr/share", "/var/lib/docker", "/var/log"),
@@ -73,15 +76,22 @@ def reaches(sources: Iterable[str], path: str) -> bool:
     return overlaps(path, (source for source in sources if not is_system_path(source)))
 
 
-def is_scratch_volume(path: str, repository: str) -> bool:
+def is_cache(repository: str, settings: Iterable[str] = ()) -> bool:
+    """Return whether an image is a known cache that was not asked to keep its data. `settings` are the
+    container's command, arguments and variables. A configuration file cannot be read, so it counts as asking.
+    """
+    return databases.of_image(repository) in _CACHES and not _PERSISTENCE.search(" ".join(settings))
+
+
+def is_scratch_volume(path: str, repository: str, settings: Iterable[str] = ()) -> bool:
     """Return whether an image's `VOLUME` holds only files that a task can start without."""
     is_dependency = posixpath.basename(posixpath.normpath(path)) in DEPENDENCY_FOLDERS
-    return is_dependency or _is_under(path, _SCRATCH_TREES) or databases.of_image(repository) in _CACHES
+    return is_dependency or _is_under(path, _SCRATCH_TREES) or is_cache(repository, settings)
 
 
-def is_database(repository: str) -> bool:
+def is_database(repository: str, settings: Iterable[str] = ()) -> bool:
     """Return whether an image is a known database other than a cache."""
-    return databases.of_image(repository) not in ("", *_CACHES)
+    return bool(databases.of_image(repository)) and not is_cache(repository, settings)
 
 
 def needs_own_copies(repository: str, mount_targets: Iterable[str]) -> bool:

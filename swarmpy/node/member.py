@@ -24,6 +24,7 @@ from swarmpy.node.autolock import Autolock
 from swarmpy.node.ca_rotation import RotationFollower
 from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.node.feature import rules_of
+from swarmpy.node.hand_over import hand_over
 from swarmpy.node.leader_client import LeaderClient
 from swarmpy.node.raft_member import LocalRaftMember
 from swarmpy.node.record import MembershipRecord, RecordStore
@@ -320,6 +321,11 @@ class ClusterMember:
                 self._manager = None
         await self._agent.wipe()
         await self.stop()
+
+    async def hand_over(self, node_id: str) -> None:
+        """Have the leader, if there is one, copy what only that node stores. Raises FailedPrecondition."""
+        if self.connected:
+            await hand_over(self._leader, node_id)
 
     async def notify_leave(self) -> None:
         """Notify the leader that this node is leaving. Best effort."""

@@ -332,6 +332,11 @@ class Node:
             raise Unavailable("This node is not part of a swarm, or swarm networking is not available on it")
         return standalones
 
+    async def hand_over(self, node_id: str) -> None:
+        """Wait until other nodes have what only that node stores. Raises FailedPrecondition."""
+        if self._member is not None:
+            await self._member.hand_over(node_id)
+
     async def leave(self, *, force: bool = False) -> None:
         """Leave the cluster: notify the leader, remove the cluster's containers and wipe the local state."""
         joining = self._join_task is not None and not self._join_task.done()

@@ -100,6 +100,7 @@ _ALL_RULES = (
     Rule("node.attach", "call", _NODES, own_node=True, max_body=64 * KIB, max_reply=64 * KIB),
     Rule("node.detach", "call", _NODES, own_node=True, max_body=16 * KIB, max_reply=1 * KIB),
     Rule("node.leave", "call", _NODES, own_node=True, max_body=4 * KIB),
+    Rule("node.hand_over", "call", _NODES, max_body=4 * KIB),  # a manager may also ask for another node
     Rule("node.ends", "call", _NODES, own_node=True, max_body=4 * KIB),
     # `max_body` fits 1,000 statuses (agent/session.MAX_BATCH_SIZE) with 4,000-byte errors. It is no larger
     # because decoding a message blocks the leader.

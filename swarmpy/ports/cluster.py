@@ -270,5 +270,8 @@ class LocalNode(Protocol):
     async def detach(self, standalone_id: str, networks: tuple[str, ...] = ()) -> None:
         """Detach the container from `networks` (full IDs; all if empty). Unknown networks are ignored."""
 
+    async def hand_over(self, node_id: str) -> None:
+        """Wait until other nodes have what only that node stores. Raises FailedPrecondition."""
+
     async def leave(self, *, force: bool = False) -> None:
         """Leave the cluster: stop and remove all tasks, and wipe the local state."""

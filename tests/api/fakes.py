@@ -338,6 +338,9 @@ class FakeLocal:
         command = DetachContainer(id=standalone_id, node=self.shown.node_id, networks=networks)
         await self.control_plane.submit(command)
 
+    async def hand_over(self, node_id: str) -> None:
+        """No node stores anything."""
+
     async def leave(self, *, force: bool = False) -> None:
         self._call(("leave", force))
         self.become("inactive")

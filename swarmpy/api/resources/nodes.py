@@ -1,5 +1,6 @@
 """Node endpoints: list, inspect, update, remove, and the progress of a drain."""
 
+from contextlib import suppress
 from dataclasses import asdict
 
 from aiohttp import web
@@ -11,7 +12,8 @@ from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.router import Route
 from swarmpy.model.commands import RemoveNode, UpdateNode
-from swarmpy.model.lifecycle import Availability, Role
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.lifecycle import Availability, NodeState, Role
 from swarmpy.model.specs import NodeSpec, compact_json, node_view, normalize_keys, parse_spec
 from swarmpy.plan.access.roles import READ
 from swarmpy.plan.admission.node_warnings import displaced_tasks, node_warnings
@@ -127,5 +129,8 @@ class NodesApi:
         found = lookup.node_to_remove(state, request.match_info["id"])
         request_id = self._context.request_id(request)
         await demotion.wait_for(self._context.control(), state, found.id)
+        if force and found.status.state is NodeState.READY and found.view.role == "worker":
+            with suppress(FailedPrecondition):  # `status` then names the volumes without a snapshot
+                await self._context.local.hand_over(found.id)
         await self._context.submit(RemoveNode(request_id=request_id, node=found.id, force=force))
         return web.Response()

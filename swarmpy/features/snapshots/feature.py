@@ -12,6 +12,7 @@ lazy from swarmpy.features.snapshots.agent.handlers import SnapshotHandlers
 lazy from swarmpy.features.snapshots.api.handlers import SnapshotsApi
 lazy from swarmpy.features.snapshots.api.restores import RestoresApi
 lazy from swarmpy.features.snapshots.api.volume_field import SNAPSHOT
+lazy from swarmpy.features.snapshots.leader.part import SnapshotsPart
 lazy from swarmpy.features.snapshots.leader.watch import keep_store, restore_volumes, take_snapshots
 lazy from swarmpy.features.snapshots.plan import (
     admission,
@@ -57,6 +58,7 @@ class Snapshots(Feature):
             problems=(
                 problems.snapshot_problems,
                 problems.lost_copies,
+                risks.unprotected_volumes,
                 restore_problems.restore_problems,
                 store_problems.erased,
                 store_problems.lost_ways_back,
@@ -72,7 +74,8 @@ class Snapshots(Feature):
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the leader's loops that restore volumes and take snapshots."""
-        return ManagerPart(
+        return SnapshotsPart(
+            manager,
             LeaderLoop("volume-restorer", partial(restore_volumes, restic=self._restic)),
             LeaderLoop("snapshot-store", keep_store),
             LeaderLoop("snapshots", partial(take_snapshots, restic=self._restic, blobs=self._blobs)),

@@ -120,6 +120,8 @@ class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):
     """The short ID of the snapshot that stored it. It is empty until a cluster of 0.9.0 has taken one."""
     stack: str = ""
     """As in `SavedVolume`, if `snapshot_id` is set."""
+    empty: bool = False
+    """Whether it had no files at the attempt that failed."""
 
 
 SnapshotReason = Literal["request", "release", "replaced", "removed"]

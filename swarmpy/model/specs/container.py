@@ -193,6 +193,11 @@ class ContainerSpec(Spec, frozen=True):
         return (*self.secrets, *self.configs)
 
     @property
+    def settings(self) -> tuple[str, ...]:
+        """The container's command, arguments and variables."""
+        return (*self.command, *self.args, *self.env)
+
+    @property
     def grace_seconds(self) -> float:
         """Seconds between the stop signal and SIGKILL (default 10)."""
         return self.stop_grace_period / SECOND

@@ -177,7 +177,8 @@ def needs_name(mount: Mount) -> bool:
 
 def is_database(task: Task) -> bool:
     """Return whether the task's image is a known database other than a cache."""
-    return storage.is_database(repository_of(task.view.container.image))
+    container = task.view.container
+    return storage.is_database(repository_of(container.image), container.settings)
 
 
 def is_scratch_volume(state: ClusterState, task: Task, path: str) -> bool:
@@ -187,7 +188,7 @@ def is_scratch_volume(state: ClusterState, task: Task, path: str) -> bool:
     report counts only if the database has another mount for its data.
     """
     container = task.view.container
-    if storage.is_scratch_volume(path, repository_of(container.image)):
+    if storage.is_scratch_volume(path, repository_of(container.image), container.settings):
         return True
     declared = (mount for mount in container.mounts if not requested_volume(mount).image_path)
     if is_database(task) and not any(mount.may_store_data and _is_data_mount(mount) for mount in declared):

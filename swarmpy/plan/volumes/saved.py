@@ -19,6 +19,7 @@ Key = tuple[str, str]
 """A volume's name and its node's ID."""
 MAX_QUIET_COPY = 2 << 30
 """Before a release, a volume up to this size is copied even if nothing writes to it."""
+LOST = "no node of the cluster has its snapshots any more"
 
 
 def repositories(state: ClusterState) -> list[Repository]:
@@ -61,7 +62,24 @@ def volume_entries(state: ClusterState) -> dict[Key, VolumeSnapshot]:
                 key = entry.name, entry.node_id
                 if entry.taken_at > (entries[key].taken_at if key in entries else snapshot.started_at):
                     entries[key] = replace(entry, retired=run.scope.reason == "removed")
+    for key, entry in list(entries.items()):
+        if not _is_lost(state, entry):
+            continue
+        if entry.retired:
+            del entries[key]
+        else:
+            entries[key] = replace(entry, taken_at=0, restic_id="", space=0, error=entry.error or LOST)
     return entries
+
+
+def _is_lost(state: ClusterState, entry: VolumeSnapshot) -> bool:
+    """Return whether a built-in snapshot was erased, or all nodes that stored it have left the cluster."""
+    record = state.snapshot_placements.get(f"/{entry.directory}")
+    if record is None or not entry.restic_id or is_restored(state):
+        return False
+    nodes = (state.nodes.get(key) for key in record.holders)
+    is_built_in = any(repository.is_built_in for repository in repositories(state)[:1])
+    return is_built_in and all(node is None or node.status.has_left for node in nodes)
 
 
 def data_of(state: ClusterState, services: Set[str]) -> dict[Key, set[str]]:

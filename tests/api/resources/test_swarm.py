@@ -286,3 +286,14 @@ async def test_error_after_client_disconnect_is_not_logged() -> None:
     del client
     gc.collect()
     assert told == []
+
+
+async def test_a_node_with_a_last_copy_leaves_only_with_force(rig: Rig, monkeypatch) -> None:
+    async def refuse(_node_id):
+        raise FailedPrecondition("only node w1 has the snapshots of data")
+
+    monkeypatch.setattr(rig.local, "hand_over", refuse)
+    rig.local.become("active")
+    status, reply = await rig.call("POST", "/swarm/leave")
+    assert (status, reply["message"].partition(". ")[0]) == (503, "only node w1 has the snapshots of data")
+    assert await rig.call("POST", "/swarm/leave?force=1") == (200, None)

@@ -1,5 +1,6 @@
 """The built-in repository: where its files go, and what becomes of them when nodes fail, fill up or lie."""
 
+import asyncio
 import hashlib
 import json
 import os
@@ -11,6 +12,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.snapshots.adapter.files import DirectoryFiles
 from swarmpy.features.snapshots.adapter.restic import process
+from swarmpy.features.snapshots.leader import departures
 from swarmpy.features.snapshots.plan import placement
 from swarmpy.features.snapshots.plan.store_problems import erased, store_risks
 from swarmpy.features.snapshots.port.gateway import Grant
@@ -20,8 +22,9 @@ from swarmpy.features.snapshots.streams.store import NodeStore, measure
 from swarmpy.model.commands import ConfigureSnapshots, PlaceSnapshots
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.model.objects import Snapshot, Volume, VolumeUser
+from swarmpy.model.objects import Snapshot, Volume, VolumeSnapshot, VolumeUser
 from swarmpy.model.snapshots import TAG, volume_directory, within
+from swarmpy.plan.volumes.saved import LOST, volume_entries
 from swarmpy.sim.fakes.snapshots.files import SimFiles
 from swarmpy.state.changes import Put
 from tests import restic_servers as servers
@@ -228,6 +231,66 @@ async def test_a_drain_leaves_snapshots_alone():
         assert rig.having(OWN) == before
 
 
+async def depart(leaving, name):
+    """Ask as a leaving node does. Return whether it had to wait."""
+    has_waited = False
+    while await leaving.hand_over(name):
+        has_waited = True
+        await asyncio.sleep(0)
+    return has_waited
+
+
+@pytest.mark.parametrize("together", [False, True])
+async def test_the_holders_leave_and_the_last_hands_over(together):
+    rig = Rig("m1", "w1", "w2")
+    directory = volume_directory("cluster", "m1", "data")
+    names = {await save(rig, directory)}
+    await save(rig, "")
+    leaving = departures.Departures(rig, lambda: 0)
+    assert not await depart(leaving, "w1")
+    if not together:
+        rig.remove("w1")
+    assert await depart(leaving, "w2")
+    for name in {node.id for node in rig.state.nodes} - {"m1"}:
+        rig.remove(name)
+    assert await listed(rig, directory) == names
+
+
+async def test_a_hand_over_waits_for_a_snapshot_and_is_refused_without_room(monkeypatch):
+    monkeypatch.setattr(departures, "IDLE_POLL_INTERVAL", 0)
+    rig = small("m1", "w1", "w2")
+    directory = volume_directory("cluster", "m1", "data")
+    await save(rig, directory, 10 * MIB)
+    rig.remove("w1")
+    rig.files["m1"].others = 80 * MIB
+    leaving = departures.Departures(rig, lambda: 0)
+    with pytest.raises(FailedPrecondition, match="only node w2 has the snapshots of data, and no other node"):
+        await depart(leaving, "w2")
+    rig.files["m1"].others = 0
+    rig.change(Put(Snapshot(id="run")))
+    for _ in range(200):
+        assert await leaving.hand_over("w2")
+        await asyncio.sleep(0)
+    await save(rig, directory)
+    rig.change(Put(Snapshot(id="run", state="complete")))
+    await depart(leaving, "w2")
+    rig.remove("w2")
+    assert len(await listed(rig, directory)) == 2
+
+
+async def test_a_snapshot_on_no_node_of_the_cluster_is_not_the_last_good_one():
+    rig = Rig("m1", "w1", "w2")
+    directory = volume_directory("cluster", "m1", "data")
+    await save(rig, directory)
+    entry = VolumeSnapshot(name="data", node_id="m1", taken_at=1, restic_id="r", directory=directory)
+    rig.change(Put(Snapshot(id="run", state="complete", restic_id="m", volumes=(entry,))))
+    rig.remove("w1")
+    rig.set_state("w2", NodeState.DOWN)
+    assert volume_entries(rig.state)["data", "m1"] == entry
+    rig.remove("w2")
+    assert volume_entries(rig.state)["data", "m1"] == replace(entry, taken_at=0, restic_id="", error=LOST)
+
+
 async def test_a_copy_is_not_recorded_while_a_snapshot_writes():
     rig = Rig("m1", "w1")
     await save(rig)
@@ -410,6 +473,9 @@ async def test_with_real_restic(version, tmp_path, monkeypatch):
     nodes = Nodes(tmp_path)
     restic = nodes.manager = nodes.manager.in_cluster(lambda: rig)
     assert await restic.snapshots(rig.storage) == []
+    with pytest.raises(ResticError, match="repository is missing") as missing:
+        await restic.identify(rig.storage)
+    assert "127.0.0.1" not in str(missing.value)
     await restic.init(rig.storage)
     await write_file(restic, rig.storage, "file", b"manifest", "ours", (TAG,))
     first = await nodes.save(rig.storage)

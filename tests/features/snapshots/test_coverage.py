@@ -1,21 +1,33 @@
 """When a cluster with no settings takes snapshots, what they hold, and how a gap is reported."""
 
+import json
+
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.plan import schedule, selection, status
+from swarmpy.features.snapshots.plan import admission, schedule, selection, status, verification
 from swarmpy.features.snapshots.plan.manifest import Results, conclude
 from swarmpy.features.snapshots.plan.problems import snapshot_problems
-from swarmpy.features.snapshots.plan.risks import unsaved_volumes
+from swarmpy.features.snapshots.plan.risks import unprotected_volumes, unsaved_volumes
 from swarmpy.model import commands as c
-from swarmpy.model.objects import Repository, Snapshot, SnapshotScope, SnapshotSettings, VolumeSnapshot
+from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.objects import (
+    Follow,
+    Repository,
+    Snapshot,
+    SnapshotScope,
+    SnapshotSettings,
+    VolumeSnapshot,
+)
 from swarmpy.model.snapshots import ResticSnapshot, stored_name
 from swarmpy.model.streams.snapshots import Outcome
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.problem_types import DAY, HOUR, MINUTE, Facts
+from swarmpy.plan.volumes.data import classify
 from swarmpy.state.changes import Put
 from tests.plan.harness import SECOND
 from tests.plan.volumes.harness import VolumeHarness, mount, stateful
+from tests.plan.volumes.image_volumes import NAME, cache, report
 
 BIND = {"Type": "bind", "Source": "/srv/media", "Target": "/media"}
 DATA, MEDIA = LocalVolume(name="data"), LocalVolume(name="/srv/media", size=5)
@@ -54,7 +66,7 @@ class Cluster(VolumeHarness):
 
     def reports(self):
         facts = Facts(self.now, self.now, self.state, None, frozenset(), {})
-        return list(snapshot_problems(facts)), list(unsaved_volumes(facts))
+        return [*snapshot_problems(facts), *unprotected_volumes(facts)], list(unsaved_volumes(facts))
 
 
 @pytest.fixture
@@ -148,17 +160,86 @@ def test_a_large_bind_mount_is_a_risk_until_the_user_decides(cluster):
 def test_a_cluster_state_that_was_not_stored_is_a_problem(cluster):
     cluster.deploy(stateful())
     cluster.snapshot(DATA, errors=["the cluster state: no room"], error="too large")
-    (problem,), (risk,) = cluster.reports()
-    assert (problem.detail, risk.fix) == ("none is complete; the cluster state: no room", "too large")
+    (problem, of_volume), _ = cluster.reports()
+    assert (problem.detail, of_volume.name) == ("none is complete; the cluster state: no room", "data")
 
 
-def test_what_cannot_be_protected_is_one_risk_and_no_problem(cluster):
+def test_data_without_a_snapshot_is_a_problem_with_its_name_and_cure(cluster):
+    cluster.configure(exclude=("cache-*",))
     cluster.deploy(stateful(mounts=[mount(), BIND]))
-    for _ in range(4):
-        cluster.advance(3600)
-        cluster.snapshot(replace(DATA, size=1 << 30), MEDIA, error="no room: free some")
-        problems, (risk,) = cluster.reports()
-        assert (problems, risk.label, risk.fix) == ([], "No recent snapshot of 1GiB", "no room: free some")
+    cluster.advance(120)
+    cluster.snapshot(DATA, MEDIA, error="no room: free some")
+    (media, data), risks = cluster.reports()
+    assert (media.name, data.name, data.label, risks) == ("/srv/media", "data", "No recent snapshot", [])
+    assert data.detail.endswith("it has none; the latest attempt failed: no room: free some")
+    assert data.fix.endswith("--exclude 'cache-*,data'"), "the flag replaces the list"
+
+
+def test_one_failure_is_a_risk_until_the_last_snapshot_is_overdue(cluster):
+    cluster.deploy(stateful())
+    good = cluster.snapshot(DATA)
+
+    def fail_after(seconds):
+        cluster.advance(seconds)
+        volumes = tuple(replace(one, error="too slow") for one in good.volumes)
+        cluster.put(Put(replace(good, restic_id="manifest", started_at=cluster.now, volumes=volumes)))
+        return tuple(map(len, cluster.reports()))
+
+    assert [fail_after(600), fail_after(7200)] == [(0, 1), (1, 0)]
+
+
+def test_empty_data_is_no_problem(cluster):
+    cluster.deploy(stateful())
+    cluster.snapshot(replace(DATA, empty=True), error="restic is not installed")
+    assert cluster.reports()[0] == []
+
+
+@pytest.mark.parametrize("location", ["built-in", "/mnt/backup"])
+def test_a_node_that_is_down_raises_no_second_problem_and_its_return_a_snapshot(cluster, location):
+    def set_state(state):
+        node = cluster.state.nodes[cluster.slots()[0].node_id]
+        cluster.put(Put(replace(node, status=replace(node.status, state=state, since=cluster.now))))
+
+    settings = replace(cluster.settings, repository=Repository(location=location, password="p"))
+    cluster.put(Put(replace(cluster.state.cluster, snapshots=settings)))
+    cluster.deploy(stateful())
+    cluster.advance((HOUR - cluster.now % HOUR) // SECOND + 600)
+    cluster.snapshot(DATA, error="the node is down")
+    set_state(NodeState.DOWN)
+    assert cluster.reports()[0] == []
+    cluster.now += 5 * MINUTE
+    set_state(NodeState.READY)
+    assert cluster.due_in() == 0
+    assert "No recent snapshot" not in [problem.label for problem in cluster.reports()[0]]
+
+
+def test_network_storage_is_a_risk_until_it_is_excluded(cluster):
+    driver = {"Name": "local", "Options": {"type": "nfs", "o": "addr=10.0.0.9", "device": ":/export"}}
+    cluster.deploy(stateful(mounts=[mount("shared") | {"VolumeOptions": {"DriverConfig": driver}}]))
+    problems, (risk,) = cluster.reports()
+    assert (problems, risk.name) == ([], "shared")
+    cluster.configure(exclude=("shared",))
+    assert cluster.reports() == ([], [])
+
+
+def test_a_stacks_long_snapshot_holds_up_only_retention_and_verification(cluster):
+    cluster.deploy(stateful())
+    first = replace(cluster.snapshot(DATA), restic_id="manifest")
+    key = "data", cluster.slots()[0].node_id
+    cluster.advance(14 * DAY // SECOND)
+    scope = SnapshotScope(reason="request", stack="app", volumes=(key,))
+    cluster.put(
+        Put(Snapshot(id="long", state="running", scope=scope)), Put(Snapshot(id="check", verify=True))
+    )
+    assert (schedule.next_run(cluster.state), verification.due(cluster.now, cluster.state)) == (None, 0)
+    cluster.put(Put(Snapshot(id="next", scheduled=True)))
+    assert schedule.next_run(cluster.state).id == "next"
+    assert schedule.recent(cluster.now, cluster.state, cluster.settings) == {key}
+
+    record = next(one.admit for one in admission.COMMANDS if one.command is c.RecordSnapshot)
+    for run in (replace(first, id="next"), replace(first, retention="done", volumes=())):
+        cluster.put(*record(cluster.now, cluster.state, c.RecordSnapshot(snapshot=run))[0])
+    assert cluster.state.snapshots["next"].volumes, "the late retention of an older one takes nothing away"
 
 
 @pytest.mark.parametrize(
@@ -175,3 +256,35 @@ def test_only_a_pinned_bind_mount_is_read(cluster, spec):
         selection.bind_paths(cluster.state, cluster.settings, one.id) for one in cluster.state.nodes
     )
     assert cluster.due_in() is None
+
+
+@pytest.mark.parametrize(
+    ("container", "is_data"),
+    [
+        ({}, False),
+        ({"Args": ["--appendonly", "no", "--save", "", "--maxmemory", "1gb"]}, False),
+        ({"Args": ["redis-server", "--appendonly", "yes"]}, True),
+        ({"Command": ["sh", "-c", 'redis-server --appendonly "yes" --requirepass $P']}, True),
+        ({"Args": ["--save 60 1"]}, True),
+        ({"Args": ["/etc/redis/redis.conf"]}, True),
+        ({"Env": ["REDIS_AOF_ENABLED=yes"]}, True),
+    ],
+)
+def test_redis_is_data_if_it_was_asked_to_keep_any(cluster, container, is_data):
+    raw = json.loads(cache())
+    raw["TaskTemplate"]["ContainerSpec"] |= container
+    cluster.deploy(json.dumps(raw))
+    report(cluster)
+    assert cluster.snapshot(LocalVolume(name=NAME)).stored == is_data
+    assert [item.holds_data for item in classify(cluster.state, cluster.slots()[0])] == [is_data]
+
+
+@pytest.mark.parametrize("parent", ["", "shop"])
+def test_a_previews_unnamed_volumes_are_not_stored(cluster, parent):
+    cluster.put(Put(Follow(id="shop-x", parent=parent)))
+    raw = json.loads(stateful(mounts=[{"Type": "volume", "Target": "/anonymous"}]))
+    raw["Labels"] = {"com.docker.stack.namespace": "shop-x"}
+    cluster.deploy(json.dumps(raw))
+    report(cluster)
+    listing = [LocalVolume(name=volume.name) for volume in cluster.state.volumes]
+    assert (len(listing), cluster.snapshot(*listing).stored) == (2, 0 if parent else 2)

@@ -18,6 +18,8 @@ lazy from swarmpy.cli.commands.task_table import print_tasks
 lazy from swarmpy.cli.commands.volumes.transfer import move_all
 lazy from swarmpy.cli.format.pretty import format_node
 
+REMOVE_TIMEOUT = 300.0
+"""Seconds. A live node first hands over the snapshots that only it stores."""
 _HEADERS = {
     "ID": "ID",
     "_SHOWN": "ID",
@@ -266,7 +268,7 @@ def demote(parsed: ParsedArgs) -> int:
 
 def remove(parsed: ParsedArgs) -> int:
     """Remove nodes, continuing after failures."""
-    client = Client(parsed.host)
+    client = Client(parsed.host, timeout=REMOVE_TIMEOUT)
     force = parsed.get_bool("force")
     query = {"force": "1"} if force else None
 

@@ -6,7 +6,7 @@ from typing import Any
 from swarmpy.cli.commands.node.log_loss import warn_of_log_loss
 from swarmpy.cli.commands.service.routes import apply_route_settings
 from swarmpy.cli.commands.service.spec import apply_fields, ensure_section
-from swarmpy.cli.commands.swarm import acme, listener, underlay
+from swarmpy.cli.commands.swarm import acme, listener, snapshot_password, underlay
 from swarmpy.cli.commands.swarm.settings import apply_settings
 from swarmpy.cli.commands.swarm.table import GROUP, SPEC_FLAGS
 from swarmpy.cli.format.output import echo, warn
@@ -27,8 +27,8 @@ lazy from swarmpy.cli.parser.help_text import command_help
 
 DEFAULT_PORT = "2377"
 EXIT_INTERRUPTED = 130
-LEAVE_TIMEOUT = 300.0
-"""Seconds. A leaving node first gives its tasks a minute to stop, then cleans up."""
+LEAVE_TIMEOUT = 540.0
+"""Seconds. A leaving node hands over its snapshots, gives its tasks a minute to stop, then cleans up."""
 START_TIMEOUT = 300.0
 """Seconds for a request that starts a manager or an agent. The daemon goes on without its client, so an
 `init` that gave up would create a cluster without showing its unlock key or sending its ACME settings.
@@ -108,7 +108,7 @@ def init(parsed: ParsedArgs) -> int:
     underlay.print_port(client)
     _print_join_command(client, node, "worker")
     echo("To add a manager to this swarm, run 'swarmpy join-token manager' and follow the instructions.")
-    warn("\nVolumes get hourly snapshots. Keep the output of 'swarmpy snapshot password' off this machine.")
+    snapshot_password.show_at_init(client, is_new=not parsed.get_bool("force-new-cluster"))
     if parsed.get_bool("autolock"):
         _print_unlock_key(client)
     if acme_settings:
@@ -217,6 +217,8 @@ def leave(parsed: ParsedArgs) -> int:
     if is_tcp(client.host) and "," in client.host:
         raise CommandError("the address lists several managers: name the one that should leave with -H")
     warn_of_log_loss(parsed.host, is_final=True, is_unforced=not parsed.get_bool("force"))
+    if parsed.get_bool("force"):
+        snapshot_password.show_before_leaving(parsed.host)
     try:
         client.call("POST", "/swarm/leave", query={"force": "1"} if parsed.get_bool("force") else None)
     except KeyboardInterrupt:

@@ -13,15 +13,18 @@ from swarmpy.api.router import Route, Target
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, Restic, ResticError
 from swarmpy.model.commands import StartSnapshot
 from swarmpy.model.objects import Snapshot, SnapshotScope
-from swarmpy.model.snapshots import ResticSnapshot, host_of
+from swarmpy.model.snapshots import ResticSnapshot, erased_ids, host_of
 from swarmpy.plan.access.roles import DEPLOY
+from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.releases.history import service_names
 from swarmpy.plan.volumes.saved import data_of, repositories
+from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.snapshots.api import render as snapshots
 lazy from swarmpy.features.snapshots.api import settings
 lazy from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
 lazy from swarmpy.features.snapshots.plan.owners import Access
 lazy from swarmpy.features.snapshots.plan.retention import erasure
+lazy from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
 
 
 class SnapshotsApi:
@@ -142,16 +145,31 @@ class SnapshotsApi:
             except ResticError as error:
                 problem = str(error)
                 is_readable = False
+        gone = erased_ids(found) | (set() if problem else await self._lost(state, found))
         now = self._context.clock.now()
         stack = request.match_info.get("name", "")
         access = Access(state, restricted_user())
         reply = {
-            "snapshots": snapshots.listing(state, found if found or is_readable else None, access, stack),
+            "snapshots": snapshots.listing(
+                state, found if found or is_readable else None, access, stack, gone
+            ),
             "volumes": list(snapshots.volumes(now, state, access).values()),
             "settings": await self._settings(),
             "error": problem,
         }
         return render.json_response(snapshots.for_deployer(reply) if access.user else reply)
+
+    async def _lost(self, state: ClusterState, found: list[ResticSnapshot]) -> set[str]:
+        """Return the short IDs of the listed restic snapshots that no node of the built-in repository has."""
+        (repository, *others), cluster_id = repositories(state), require_cluster(state).id
+        if others or not repository.is_built_in or not found:
+            return set()
+        try:
+            volumes = await VolumeRepositories.find(self._restic(), repository, cluster_id)
+        except ResticError:  # their nodes may be about to return
+            return set()
+        present = {item.short_id for item in (*found, *volumes.snapshots())}
+        return {key for item in found for key in item.values("uses")} - present
 
     async def _settings(self) -> render.Json | None:
         state = await self._context.unfiltered_control().read_state()

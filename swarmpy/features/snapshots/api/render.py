@@ -1,11 +1,11 @@
 """The JSON of snapshots, of their settings, and of a volume's protection. None of it has credentials."""
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 
 from msgspec.structs import replace
 
 from swarmpy.api.render import Json, timestamp
-from swarmpy.features.snapshots.plan import schedule, status, ways_back
+from swarmpy.features.snapshots.plan import retention, schedule, status, ways_back
 from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings
 from swarmpy.model.restic import DEFAULT_VERIFY_WEEKS
@@ -35,6 +35,8 @@ def settings(now: int, state: ClusterState, item: SnapshotSettings) -> Json:
         "suspended": item.suspended,
         "next_at": _time(schedule.due_at(now, state)),
         "last_complete_at": _time(complete.started_at if complete else 0),
+        "has_snapshots": any(run.restic_id for run in state.snapshots),
+        "password_shown": item.password_shown,
         "overdue": status.is_overdue(now, state),
     }
 
@@ -82,19 +84,25 @@ def _scope(scope: SnapshotScope) -> Json:
 
 
 def listing(
-    state: ClusterState, found: Sequence[ResticSnapshot] | None, access: Access, stack: str = ""
+    state: ClusterState,
+    found: Sequence[ResticSnapshot] | None,
+    access: Access,
+    stack: str = "",
+    gone: Set[str] = frozenset(),
 ) -> list[Json]:
     """Render the recent runs and the manifests in the repository, oldest first. With `stack`, render only
     those with its data, and the `commands` that return to each.
 
     `found` is the repository's listing, or None if it could not be read. With one, runs whose manifest is
-    gone are left out.
+    gone are left out. `gone` has the short IDs of the restic snapshots that were erased or lost.
     """
     runs = {item.id: item for item in state.snapshots if not item.erases}
     stored = {"".join(item.values("snapshot")): item for item in found or () if MANIFEST in item.tags}
     if found is not None:
         runs = {key: item for key, item in runs.items() if not item.restic_id or key in stored}
         runs |= {key: _from_tags(key, item) for key, item in stored.items() if key not in runs}
+        remains = (retention.remains(item, stored.get(key), gone) for key, item in runs.items())
+        runs = {item.id: item for item in remains if item is not None}
     ordered = sorted(runs.values(), key=lambda one: one.started_at or one.requested_at)
     shown = ordered
     if access.user is not None:
@@ -105,7 +113,7 @@ def listing(
             items[key] |= {"stored": None, "size": None}
     if not stack:
         return list(items.values())
-    commands = ways_back.StackWays(state, stack, access, erased_ids(found or ())).of(ordered, stored)
+    commands = ways_back.StackWays(state, stack, access, erased_ids(found or ()) | gone).of(ordered, stored)
     return [item | {"commands": commands[key]} for key, item in items.items() if key in commands]
 
 

@@ -121,7 +121,7 @@ class SnapshotDriver:
     async def _supervise(self, run: Snapshot, settings: SnapshotSettings) -> None:
         """Do the run's next stage, and stop that if the run is deleted with its repository's settings."""
         retain = partial(self._apply_retention, run, settings)
-        stage = self._turns.with_repository(retain) if run.ended else self._carry_out(run, settings)
+        stage = self._turns.if_alone(retain) if run.ended else self._carry_out(run, settings)
         await self._turns.unless(stage, lambda state: run.id not in state.snapshots)
 
     async def _record(self, run: Snapshot) -> None:
@@ -162,7 +162,7 @@ class SnapshotDriver:
         await volumes.clear_locks(self._resources.open_stream, list(self._leader.state.nodes))
         report = partial(activities.__setitem__, "")
         repair = partial(volumes.repair, lambda name: report(f"checking the files of volume {name}"))
-        await self._turns.with_repository(repair)
+        await self._turns.if_alone(repair)
         if run.verify:
             return await self._turns.with_repository(partial(self._verify, run, settings, report))
         return await Capture(self._resources, self._leader.state, run, settings, activities).run()

@@ -38,15 +38,23 @@ class Turns:
                 await restic.gateway.discard_unfinished(repository)
                 await restic.init(repository)
 
+    async def if_alone(self, work: Work[object]) -> None:
+        """Do work during which nothing may be stored, unless it would wait or delay a command."""
+        if not scopes.running(self._leader.state):
+            await self._exclusively(work)
+
+    async def _exclusively[T](self, work: Work[T]) -> asyncio.Task[T]:
+        self.writable.clear()
+        try:
+            return await self.unless(work(), scopes.is_any_awaited)
+        finally:
+            self.writable.set()
+
     async def with_repository[T](self, work: Work[T]) -> T:
         """Do work during which nothing may be stored. It begins again if it delays a release or a command."""
         while True:
             await self._leader.wait_until(lambda state: not scopes.running(state))
-            self.writable.clear()
-            try:
-                task = await self.unless(work(), scopes.is_any_awaited)
-            finally:
-                self.writable.set()
+            task = await self._exclusively(work)
             if not task.cancelled():
                 return task.result()
 

@@ -170,12 +170,13 @@ def _record(state: ClusterState, snapshot: Snapshot) -> list[Change]:
         for one in runs
     }
     kept = {*sorts.values(), *(one.id for one in runs[-HISTORY_LENGTH:])}
+    is_whole = bool(snapshot.restic_id) and not snapshot.scope
     for other in runs:
         if other.id == snapshot.id or not other.ended or other.local_keys:
             continue
         if other.id not in kept:
             changes.append(Delete("snapshot", other.id, "history"))
-        elif other.volumes and snapshot.restic_id and not (snapshot.scope or other.scope):
+        elif other.volumes and other.created_at <= snapshot.created_at and is_whole and not other.scope:
             changes.append(Put(replace(other, volumes=()), "superseded"))
     return changes
 

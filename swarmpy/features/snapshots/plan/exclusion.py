@@ -6,21 +6,24 @@ from msgspec.structs import replace
 
 from swarmpy.model.labels.snapshots import is_excluded, matches
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Volume
+from swarmpy.model.objects import Service, Volume
 from swarmpy.model.snapshots import is_path
 from swarmpy.model.storage import is_anonymous
+from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volumes.binds import pinned_sources
 from swarmpy.plan.volumes.data import is_dispensable
 from swarmpy.plan.volumes.kept import kept_by_service
-from swarmpy.plan.volumes.mounts import is_local, new_volume, requested_volume, task_volumes
+from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_local, new_volume, requested_volume, task_volumes
 from swarmpy.state.cluster_state import ClusterState
 
 
 def made_up_names(state: ClusterState, names: Set[str]) -> set[str]:
-    """Return those of `names` that the Engine made up, and that no later task mounts."""
+    """Return those of `names` that the Engine made up, and that no later task mounts or only a preview's."""
     found = set(filter(is_anonymous, names))
     if found:
-        found -= {volume.name for volumes in kept_by_service(state).values() for volume in volumes}
+        for service, volumes in kept_by_service(state).items():
+            if not _is_preview(state, state.service_named(service)):
+                found -= {volume.name for volume in volumes}
     return found
 
 
@@ -32,9 +35,14 @@ def excluded_names(state: ClusterState, names: Set[str], patterns: Collection[st
     return excluded
 
 
+def _is_preview(state: ClusterState, service: Service | None) -> bool:
+    follow = state.follows.get(stack_of(service)) if service else None
+    return follow is not None and bool(follow.parent)
+
+
 def _excluded_by_mounts(state: ClusterState) -> set[str]:
     """Return the volumes whose mount has the label, because the Engine keeps only those of a volume's
-    creation, and those of images that hold no data.
+    creation, those of images that hold no data, and the anonymous ones of previews.
     """
     specs = (service.view.task_template.container for service in state.services)
     mounts = [requested_volume(mount) for spec in specs for mount in spec.mounts]
@@ -43,6 +51,8 @@ def _excluded_by_mounts(state: ClusterState) -> set[str]:
         if task.desired <= TaskState.RUNNING and (own := task_volumes(state, task, task.node_id).values()):
             mounts += own
             scratch.update(volume.name for volume in own if is_dispensable(state, task, volume))
+            if _is_preview(state, state.services.get(task.service_id)):
+                scratch.update(volume.name for volume in own if ANONYMOUS_LABEL in volume.labels)
     return {mount.name for mount in mounts if is_excluded(mount.labels)} | scratch
 
 

@@ -186,6 +186,8 @@ def _status(
         )
     if entry is not None and gate_is_open(state):
         status = replace(status, snapshot_id=entry.part.snapshot_id, stack=entry.part.stack)
+    if error and key in selection.volumes and gate_is_open(state):
+        status = replace(status, empty=selection.volumes[key].empty)
     if error or key in selection.excluded:
         status = replace(status, size=selection.sizes.get(key, status.size))
     return replace(status, method=EXCLUDED) if key in selection.excluded else status

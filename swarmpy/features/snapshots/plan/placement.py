@@ -4,14 +4,14 @@ Two nodes hold each volume's, so no move or failover can bring a volume together
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
 
 from swarmpy.features.snapshots.plan.room import Share
 from swarmpy.model.labels.disks import DEFAULT_THRESHOLD
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import SECOND
-from swarmpy.model.streams.snapshot_store import SHARE, Holding
+from swarmpy.model.streams.snapshot_store import SHARE, Copy, Holding
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.lineage import predecessors
 from swarmpy.plan.volumes.mounts import node_name
@@ -172,6 +172,27 @@ def _enough(state: ClusterState, directory: str, ranked: Sequence[str], count: i
     managers = [key for key in ranked if state.nodes[key].role is Role.MANAGER]
     workers = [key for key in ranked if key not in managers]
     return (*managers, *workers[: max(count - len(managers), 0)])
+
+
+def last_copies(state: ClusterState, node_id: str, leaving: Set[str]) -> list[str]:
+    """Return the directories that a node holds, and no other that is up and not `leaving`."""
+    staying = {node.id for node in state.nodes if is_reachable(node)} - leaving - {node_id}
+    held = (item for item in state.snapshot_placements if node_id in item.holders)
+    return sorted(item.directory for item in held if staying.isdisjoint(item.holders))
+
+
+def successor(
+    state: ClusterState, directory: str, node_id: str, holdings: Holdings, leaving: Set[str]
+) -> str | None:
+    """Return the best node that stays and has room for a node's copy of a directory."""
+    size = holdings[node_id].copies.get(directory, Copy()).size
+    room = {}
+    for key, holding in holdings.items():
+        left = upload_room(state, holding) + holding.copies.get(directory, Copy()).size
+        is_small = not directory and size <= SMALL_MAIN_BYTES
+        if key != node_id and key not in leaving and (left >= size or is_small):
+            room[key] = left
+    return next(iter(_ranked(state, directory, room)), None)
 
 
 def plan(state: ClusterState, holdings: Holdings) -> Layout:

@@ -25,9 +25,11 @@ def snapshot_problems(facts: Facts) -> Iterator[Problem]:
     complete = status.last_complete(state)
     overdue = status.is_overdue(facts.wall, state)
     errors = last.errors if last is not None and not settings.suspended else ()
-    if last is not None and last.restic_id and settings.repository.is_built_in:
+    if last is not None and last.restic_id and status.accepts_partial(state):
         of_volumes = {(one.node_id, one.error) for one in last.volumes if one.error}
-        errors = errors[: max(len(errors) - len(of_volumes), 0)]  # those come last, and are risks
+        errors = errors[
+            : max(len(errors) - len(of_volumes), 0)
+        ]  # those come last, and are reported by volume
     if errors or overdue or settings.suspended:
         failure = (
             last is not None and errors and ("Snapshot partial" if last.restic_id else "Snapshot failed")

@@ -1,11 +1,11 @@
-"""Which of a cluster's restic snapshots have expired. plan/room.py has those that must go sooner.
+"""Which of a cluster's restic snapshots have expired. The module `room` has those that must go sooner.
 
 `stored` is the cluster's listing, oldest first, and `in_use` has the IDs that are being restored. Times are
 wall-clock ns.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from datetime import UTC, datetime
 
 from msgspec.structs import replace
@@ -218,6 +218,23 @@ def without_entries(run: Snapshot, erased: Collection[str]) -> Snapshot:
     left = (one for one in run.volumes if not (one.retired and one.restic_id in erased))
     cleared = (replace(one, taken_at=0, restic_id="") if one.restic_id in erased else one for one in left)
     return replace(run, volumes=tuple(cleared))
+
+
+def remains(run: Snapshot, manifest: ResticSnapshot | None, gone: Set[str]) -> Snapshot | None:
+    """Return what exists of `run` without the restic snapshots with these short IDs, or None if nothing."""
+    if manifest is None:
+        return run
+    repeated = {part.restic_id for part in manifest.parts if not run.id.startswith(part.snapshot_id)}
+    own = {part.restic_id for part in manifest.parts} - repeated
+    if not (run.scope and own):  # the cluster state, and all volumes of a manifest from before 0.9.0
+        own = set(manifest.values("uses")) - repeated
+    if own.isdisjoint(gone):
+        return run
+    if own <= gone:
+        return None
+    error = "some of its data was erased for disk space, or is on no node that is up"
+    stored = max(run.stored - sum(part.restic_id in own & gone for part in manifest.parts), 0)
+    return replace(run, state="partial", stored=stored, errors=(*run.errors, error))
 
 
 def with_space(run: Snapshot, space: Mapping[str, int]) -> Snapshot:

@@ -1,25 +1,87 @@
-"""The risk that a volume's data is lost with its disk, for `status` and `doctor --cluster`."""
+"""Data without a recent snapshot: a problem if it should have one, and otherwise a risk."""
 
+import glob
+import shlex
 from collections.abc import Iterator
 from itertools import groupby
 from operator import itemgetter
 
+from swarmpy.features.snapshots.plan.problems import MAX_DETAIL_LENGTH
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model.objects import SnapshotSettings
-from swarmpy.plan.problem_types import DAY, Facts, Problem
+from swarmpy.model.storage import MEMORY_TYPES
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.problem_types import MINUTE, Facts, Problem
+from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.scheduler.explain import format_bytes
+from swarmpy.plan.volumes.affinity import stays_local
+from swarmpy.plan.volumes.mounts import node_name, record_of, requested_volume
+from swarmpy.plan.volumes.saved import short_time
 from swarmpy.plan.volumes.waits import listed
+from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.snapshots.plan.exclusion import excluded_names, recorded_data
 lazy from swarmpy.features.snapshots.plan.status import Protection, protections
 
-MAX_MANUAL_AGE = 7 * DAY
-"""How long a snapshot is recent if there is no schedule to judge it by."""
+RETRY_TIME = 5 * MINUTE
+"""How long it takes to repeat a snapshot, once there is room for it or its node is back."""
 MAX_FIXES = 3
 _CREATE = "run 'swarmpy snapshot create'"
+_OWN_TOOLS = (
+    "back it up with the tools of that storage, and name it in 'swarmpy snapshot configure --exclude'"
+)
+
+
+def unprotected_volumes(facts: Facts) -> Iterator[Problem]:
+    """Yield a problem for each volume that should have a recent snapshot, and has none."""
+    state = facts.state
+    if (settings := settings_of(state)) is None or settings.suspended:
+        return
+    if not (state.volumes or state.bind_sources or state.snapshots):
+        return
+    for (name, node_id), protection in protections(facts.wall, state).items():
+        if not _is_problem(facts, protection):
+            continue
+        taken_at = protection.entry.taken_at
+        last = f"the last is from {short_time(taken_at)}" if taken_at else "it has none"
+        reason = f"; the latest attempt failed: {protection.error}" if protection.error else ""
+        cure = f"remove the cause, and {_CREATE}" if protection.error else _CREATE
+        exclusion = shlex.quote(",".join((*settings.exclude, glob.escape(name))))
+        yield Problem(
+            kind="volume-snapshot",
+            subject=f"{node_id}/{name}",
+            name=name,
+            severity="warning",
+            label="No recent snapshot",
+            detail=f"on node {node_name(state, node_id)}, {last}{reason}"[:MAX_DETAIL_LENGTH],
+            fix=f"{cure}. If it needs no snapshots, run: swarmpy snapshot configure --exclude {exclusion}",
+            link="volumes",
+            stack=_stack_of(state, name, node_id),
+            node_id=node_id,
+            delay=RETRY_TIME,
+        )
+
+
+def _is_problem(facts: Facts, protection: Protection) -> bool:
+    """A node that is down is the problem itself, and one that has just returned gets time for a snapshot."""
+    entry = protection.entry
+    node = facts.state.nodes.get(entry.node_id)
+    if not protection.is_stale or entry.empty or node is None or not is_reachable(node):
+        return False
+    has_returned = entry.taken_at < node.status.since and node.created_at < node.status.since - RETRY_TIME
+    return not (has_returned and facts.now < node.status.since + RETRY_TIME)
+
+
+def _stack_of(state: ClusterState, name: str, node_id: str) -> str:
+    """Return the stack whose services use the data, if that is only one."""
+    if (record := record_of(state, name, node_id)) is None:
+        return ""
+    services = (state.service_named(user.service) for user in record.users)
+    stacks = {stack_of(service) for service in services if service}
+    return stacks.pop() if len(stacks) == 1 else ""
 
 
 def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
-    """Yield one risk for each reason for which data has no recent snapshot."""
+    """Yield one risk for each reason for which data has no recent snapshot, unless that is a problem."""
     state = facts.state
     found: list[tuple[str, str, str, int]] = []
     if (settings := settings_of(state)) is None:
@@ -28,8 +90,12 @@ def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
         found += [("snapshots are turned off", fix, name, 0) for name in used - excluded_names(state, used)]
     else:
         for (name, _), protection in protections(facts.wall, state).items():
-            if cause := _cause(facts.wall, settings, protection):
+            is_problem = not settings.suspended and _is_problem(facts, protection)
+            if not is_problem and (cause := _cause(settings, protection)):
                 found.append((*cause, name, protection.entry.size))
+        remote = _remote_data(state)
+        remote -= excluded_names(state, remote, settings.exclude)
+        found += [("network storage and plugins are left out", _OWN_TOOLS, name, 0) for name in remote]
     for reason, group in groupby(sorted(found), key=itemgetter(0)):
         _, fixes, names, sizes = zip(*group, strict=True)
         yield Problem(
@@ -44,18 +110,29 @@ def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
         )
 
 
-def _cause(now: int, settings: SnapshotSettings, protection: Protection) -> tuple[str, str] | None:
+def _remote_data(state: ClusterState) -> set[str]:
+    """Return the volumes and bind sources that services write to, and that are on no node's own disk."""
+    mounts = (one for service in state.services for one in service.view.task_template.container.mounts)
+    written = [mount for mount in mounts if mount.may_store_data and mount.source]
+    found = {item.path for item in state.bind_sources if item.content == "network" and item.users}
+    for volume in (requested_volume(mount) for mount in written if mount.type != "bind"):
+        if not stays_local(state, volume) and volume.options.get("type") not in MEMORY_TYPES:
+            found.add(volume.name)
+    return found
+
+
+def _cause(settings: SnapshotSettings, protection: Protection) -> tuple[str, str] | None:
     """Return why a volume has no recent snapshot, and the remedy. None if it has one, or soon will."""
     entry = protection.entry
     if entry.left_out == "size":
         fix = "run 'swarmpy snapshot configure' with '--include PATH' to store it, or with '--exclude PATH'"
         return "a bind mount over 10 GB is left out", fix
+    if entry.left_out == "device":
+        return "a volume with the option device is left out", _OWN_TOOLS
     if protection.health == "failed":
         return "the last attempt failed", protection.error
     if protection.health == "overdue":
         return "one is overdue", _CREATE
     if protection.health == "pending" and not settings.schedule:
         return "none was taken yet", _CREATE
-    if protection.health == "ok" and not settings.schedule and now - entry.taken_at > MAX_MANUAL_AGE:
-        return f"the last is over {MAX_MANUAL_AGE // DAY} days old", _CREATE
     return None

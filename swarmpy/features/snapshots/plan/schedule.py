@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from swarmpy.model.labels.cron import Schedule, parse_cron
 from swarmpy.model.objects import Snapshot, SnapshotSettings, VolumeSnapshot
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import HOUR, MINUTE
 from swarmpy.plan.volumes import folders
 from swarmpy.plan.volumes.saved import Key, history, latest_stored, volume_entries
@@ -66,8 +67,8 @@ def _entries(state: ClusterState) -> dict[Key, VolumeSnapshot]:
 def due_at(now: int, state: ClusterState) -> int:
     """Return when the next scheduled snapshot is due, or 0. All that were missed are made up for by one.
 
-    A new volume does not wait for the schedule, nor does one for which retention has made room. The built-in
-    repository gets none while there is no data.
+    A new volume does not wait for the schedule, nor does one that failed once it has room or its node is
+    back. The built-in repository gets none while there is no data.
     """
     settings = settings_of(state)
     if settings is None or settings.suspended or not settings.schedule:
@@ -83,6 +84,9 @@ def due_at(now: int, state: ClusterState) -> int:
         max(time, last + FIRST_DELAY) for key, time in times.items() if time > last and key not in stored
     ]
     retries = [run.ended_at for run in state.snapshots if run.made_room and last < run.ended_at <= now]
+    nodes = (state.nodes.get(entry.node_id) for entry in _entries(state).values() if entry.error)
+    returns = [node.status.since for node in nodes if node and is_reachable(node)]
+    retries += [max(time, last + FIRST_DELAY) for time in returns if time > last]
     return min(filter(None, (due, *firsts, *retries)), default=0)
 
 
@@ -107,9 +111,9 @@ def rests(entries: Iterable[VolumeSnapshot]) -> dict[Key, int]:
 
 
 def recent(now: int, state: ClusterState, settings: SnapshotSettings) -> set[Key]:
-    """Return the volumes that a scheduled snapshot need not read yet."""
+    """Return the volumes that a scheduled snapshot need not read yet, or that another is reading."""
     entries = _entries(state)
-    return {
+    return {key for run in state.snapshots if not run.ended for key in run.keys} | {
         key
         for key, rest in rests(entries.values()).items()
         if not entries[key].error
@@ -124,6 +128,16 @@ def overdue_at(settings: SnapshotSettings, last_good: int) -> int:
 
 
 def next_run(state: ClusterState) -> Snapshot | None:
-    """Return the snapshot or verification to work on. They run one at a time, each with its retention."""
+    """Return the snapshot or verification to work on. They run one at a time, each with its retention.
+
+    Retention and verification need the repository to themselves. While a snapshot with a scope keeps them
+    waiting, the cluster's snapshots go first.
+    """
     runs = history(state, scoped=True)
-    return next((one for one in runs if not (one.ended or one.scope) or one.retention == "pending"), None)
+    is_shared = any(one.scope and not one.ended for one in runs)
+    for run in runs:
+        if not (run.ended or run.scope or run.verify):
+            return run
+        if not is_shared and (run.retention == "pending" or not run.ended):
+            return run
+    return None

@@ -9,10 +9,14 @@ from swarmpy.features.snapshots.plan.exclusion import excluded_names, recorded_d
 from swarmpy.features.snapshots.plan.schedule import data_times, overdue_at, rests, settings_of
 from swarmpy.model.objects import Snapshot, VolumeSnapshot
 from swarmpy.model.streams.snapshots import EXCLUDED
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.saved import Key, history, last_good, latest_stored, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
+MAX_MANUAL_AGE = 7 * DAY
+"""How long a snapshot is recent if there is no schedule to judge it by."""
 Health = Literal["ok", "pending", "failed", "overdue", "excluded", "retired"]
 """`pending`: it has no snapshot yet, and none was due. `retired`: only its old snapshot is left."""
 
@@ -24,6 +28,8 @@ class Protection:
     entry: VolumeSnapshot
     health: Health
     error: str = ""
+    is_stale: bool = False
+    """Whether it should have a more recent snapshot by now. One failed attempt alone does not decide that."""
 
 
 def latest(state: ClusterState, *, verify: bool = False) -> Snapshot | None:
@@ -83,31 +89,43 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
         key: replace(entries[key], retired=True, method=EXCLUDED) for key in unseen if key[0] in excluded
     }
     failure = "; ".join(last.errors) if last is not None and not last.restic_id else ""
-    deadlines = {time: overdue_at(settings, time) for time in set(since.values())}
+    deadlines = {time: overdue_at(settings, time) or time + MAX_MANUAL_AGE for time in set(since.values())}
 
     def judge(key: Key, entry: VolumeSnapshot) -> Protection:
         if entry.retired:
             return Protection(entry, "excluded" if entry.method == EXCLUDED else "retired")
+        is_overdue = deadlines[since[key]] < now
         if error := failure or entry.error:
-            return Protection(entry, "failed", error)
-        if 0 < deadlines[since[key]] < now:
-            return Protection(entry, "overdue")
+            return Protection(entry, "failed", error, is_overdue or bool(entry.error and not entry.taken_at))
+        if is_overdue:
+            return Protection(entry, "overdue", is_stale=True)
         return Protection(entry, "ok" if entry.taken_at else "pending")
 
     return {key: judge(key, entry) for key, entry in sorted(entries.items())}
 
 
-def is_overdue(now: int, state: ClusterState) -> bool:
-    """Return whether a scheduled snapshot should have been complete by now.
+def accepts_partial(state: ClusterState) -> bool:
+    """Return whether the volumes that the latest snapshot lacks are left to their own problems.
 
-    In the built-in repository a partial one will do, because what it lacks is a risk, and none is due before
-    there is data.
+    They are in the built-in repository, and in any other if their nodes are down.
+    """
+    settings, stored = settings_of(state), latest_stored(state)
+    if settings is None or settings.repository.is_built_in:
+        return True
+    if stored is None:
+        return False
+    nodes = [state.nodes.get(one.node_id) for one in stored.volumes if one.error]
+    return bool(nodes) and all(node and not is_reachable(node) for node in nodes)
+
+
+def is_overdue(now: int, state: ClusterState) -> bool:
+    """Return whether a scheduled snapshot should have been stored by now. In the built-in repository, none is
+    due before there is data.
     """
     if (settings := settings_of(state)) is None:
         return False
-    is_built_in = settings.repository.is_built_in
-    good = latest_stored(state) if is_built_in else last_complete(state)
+    good = latest_stored(state) if accepts_partial(state) else last_complete(state)
     since = good.started_at if good else 0
-    if is_built_in and 0 < overdue_at(settings, since) < now:
+    if settings.repository.is_built_in and 0 < overdue_at(settings, since) < now:
         since = max(since, min(data_times(state, settings).values(), default=now))
     return 0 < overdue_at(settings, since) < now

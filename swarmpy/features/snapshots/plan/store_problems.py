@@ -14,7 +14,7 @@ from swarmpy.state.cluster_state import ClusterState
 _ELSEWHERE = "give 'swarmpy snapshot configure' a repository elsewhere"
 
 
-def _names(state: ClusterState, directories: Iterable[str]) -> set[str]:
+def volume_names(state: ClusterState, directories: Iterable[str]) -> set[str]:
     """Return the volumes' names, and for a bind mount its source."""
     paths = {stored_name(item.path): item.path for item in state.bind_sources}
     names = (directory.split("/")[-2] for directory in directories if directory)
@@ -24,7 +24,7 @@ def _names(state: ClusterState, directories: Iterable[str]) -> set[str]:
 def erased(facts: Facts) -> Iterator[Problem]:
     """Yield the volumes whose snapshots are all gone, because a disk was short of room."""
     state = facts.state
-    names = _names(state, (item.directory for item in state.snapshot_placements if not item.holders))
+    names = volume_names(state, (item.directory for item in state.snapshot_placements if not item.holders))
     for run in state.snapshots:
         if facts.now < run.updated_at + EVENT_LIFETIME:
             names.update(run.displaced)
@@ -77,7 +77,7 @@ def store_risks(facts: Facts) -> Iterator[Problem]:
     alone = (
         item for item in stored if len(item.holders) == 1 and item.holders[0] in homes(state, item.directory)
     )
-    if names := _names(state, (item.directory for item in alone)):
+    if names := volume_names(state, (item.directory for item in alone)):
         yield Problem(
             kind="volume-snapshot",
             subject="same machine",

@@ -24,6 +24,8 @@ def due(now: int, state: ClusterState) -> int:
     settings = settings_of(state)
     if settings is None or settings.suspended or settings.verify_weeks < 0 or latest_stored(state) is None:
         return 0
+    if any(run.verify and not run.ended for run in state.snapshots):
+        return 0
     last = latest(state, verify=True)
     if last is not None and last.errors:
         return last.requested_at if last.scheduled and abs(now - last.ended_at) >= RETRY_INTERVAL else 0

@@ -74,6 +74,7 @@ STEPS = {
     "root-ca": CLUSTER_DOCTOR,
     "user": Step("swarmpy user inspect {name}", admin=True),
     "snapshot": Step("swarmpy snapshot ls", admin=True),
+    "volume-snapshot": Step("swarmpy snapshot ls --volumes", admin=True),
     "receiver": Step("swarmpy notify ls", admin=True),
     # Only the overview has these:
     "proxy": DAEMON_LOG,

@@ -88,5 +88,6 @@ def _paths_with_data(local: LocalTask, container: Container) -> set[str]:
         return set()
     empty = empty_paths(local, container, TaskState.SHUTDOWN)
     written = (path for path, _ in _created_volumes(local, container) if path not in empty)
-    repository = repository_of(template_view(local.assigned.template).container.image)
-    return {path for path in written if not storage.is_scratch_volume(path, repository)}
+    spec = template_view(local.assigned.template).container
+    repository = repository_of(spec.image)
+    return {path for path in written if not storage.is_scratch_volume(path, repository, spec.settings)}

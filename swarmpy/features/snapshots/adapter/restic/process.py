@@ -50,6 +50,7 @@ _LOST_ATTRIBUTE = "can not obtain extended attribute"
 _MISSING = re.compile(
     r"repository does not exist|unable to open config file.*(no such file|does not exist)", re.IGNORECASE
 )
+_URL_LOGIN = re.compile(r"://[^/\s@:]*:[^/\s@]*@")
 _HINTS = {
     "wrong password": "check --password-file",
     "Host key verification failed": "check --known-hosts",
@@ -161,10 +162,13 @@ class Process:
                 "the lock of a lost node or of another program is cleared 30 minutes after its process died"
             )
         if _MISSING.search(text):
+            if location.startswith("rest:"):  # a loopback server of ours, whose URL has a password
+                return ResticError("its repository is missing: run 'swarmpy snapshot create'", missing=True)
             advice = "check that its storage is mounted" if location.startswith("/") else "check the location"
             return ResticError(f"there is no repository at {location}: {advice}", missing=True)
         lines = (line.removeprefix("Fatal: ") for line in errors if not _NOISE.match(line))
         message = "; ".join(list(dict.fromkeys(line for line in lines if line != location))[-4:]) or default
+        message = _URL_LOGIN.sub("://", message)
         for secret in self._repository.secrets:
             message = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", "***", message)
         hints = [hint for pattern, hint in _HINTS.items() if re.search(pattern, text)]

@@ -1,0 +1,36 @@
+"""Has the leader copy what only a departing node stores to another node, and waits for that."""
+
+import asyncio
+
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.node.leader_client import LeaderClient
+from swarmpy.ports import RemoteError, TransportError
+
+TIMEOUT = 240.0
+"""Seconds to wait for the copies. The CLI waits for longer."""
+LEADER_TIMEOUT = 10.0
+"""Seconds to wait for a leader that answers. A node can also leave a cluster that has none."""
+POLL_INTERVAL = 0.5
+
+
+async def hand_over(leader: LeaderClient, node_id: str) -> None:
+    """Return once the node stores no last copy, or no leader can tell. Raises FailedPrecondition."""
+    clock = asyncio.get_running_loop().time
+    began = answered = clock()
+    while clock() < answered + LEADER_TIMEOUT:
+        try:
+            reply = await leader.call("node.hand_over", {"node": node_id}, timeout=LEADER_TIMEOUT / 2)
+        except RemoteError as error:
+            if error.code == FailedPrecondition.__name__:
+                raise FailedPrecondition(error.message) from None
+            if error.code not in ("NotLeader", "Unavailable"):  # as from a leader of the previous release
+                return
+        except TransportError:
+            pass
+        else:
+            answered = clock()
+            if not (remaining := reply.get("remaining")):
+                return
+            if answered > began + TIMEOUT:
+                raise FailedPrecondition(f"{remaining}, which are still being copied: try again later")
+        await asyncio.sleep(POLL_INTERVAL)

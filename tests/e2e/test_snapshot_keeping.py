@@ -1,0 +1,223 @@
+"""With default settings, a snapshot is there when it is needed: on a small disk, and after nodes have gone."""
+
+import json
+import os
+import pty
+import re
+import shlex
+import subprocess
+
+import pytest
+
+from tests.e2e.cluster import wait_until
+from tests.e2e.images import log, state_dir
+from tests.e2e.private_labs import new_lab
+from tests.e2e.small_disks import move_to_small_disk
+
+pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.full, pytest.mark.timeout(600)]
+
+DISK = 400
+"""MiB."""
+
+
+def start(cluster, name, node, *flags):
+    mount = f"--mount=src={name},dst=/data"
+    cluster.create(name, f"--constraint=node.hostname=={node}", mount, "--stop-signal=KILL", *flags)
+    cluster.wait_running(name, 1, seconds=90)
+
+
+def shell(cluster, service, script, **options):
+    return cluster.swarmpy("exec", service, "sh", "-c", script, **options).stdout
+
+
+def fill(cluster, service, percent, name="file"):
+    """Write a file with that part of the small disk, and return its digest."""
+    size = int(DISK * percent / 100 * 2**20)
+    return shell(cluster, service, f"head -c {size} /dev/urandom >/data/{name}; sha256sum /data/{name}")
+
+
+def wait_for_data(cluster, service, digest, **options):
+    def has_data():
+        return shell(cluster, service, "sha256sum /data/file", check=False, **options) == digest
+
+    wait_until(has_data, 90, "the data")
+
+
+def snapshot(cluster, **options):
+    return cluster.swarmpy("snapshot", "create", "-q", seconds=180, **options).stdout.strip()
+
+
+def problems(cluster):
+    return json.loads(cluster.swarmpy("status", "--format=json", check=False).stdout)["problems"]
+
+
+def on_terminal(cluster, *args, node):
+    """Run the CLI with a terminal as its output, and return that."""
+    reader, writer = pty.openpty()
+    env = os.environ | {"SWARMPY_HOST": cluster.socket(node, "SWARMPY_HOST")}
+    try:
+        subprocess.run([*cluster.cli, *args], env=env, stdout=writer, check=True, timeout=120)
+        return os.read(reader, 1 << 16).decode()
+    finally:
+        os.close(reader)
+        os.close(writer)
+
+
+def test_a_wipe_and_a_removal_on_a_small_disk_can_be_undone():
+    with new_lab("wipe", workers=0) as cluster:
+        move_to_small_disk(cluster, "m1", DISK)
+        start(cluster, "db", "m1")
+        digest = fill(cluster, "db", 22)
+        good = snapshot(cluster)
+        shell(cluster, "db", "rm /data/file")
+        snapshot(cluster)
+        fill(cluster, "db", 6)
+        snapshot(cluster)
+        cluster.swarmpy("snapshot", "restore", "--overwrite", f"--at={good}", "db", seconds=120)
+        wait_for_data(cluster, "db", digest)
+
+        cluster.swarmpy("service", "rm", "db")
+        wait_until(lambda: not cluster.containers("db", "m1"), 60, "the task is gone")
+        removal = cluster.swarmpy("volume", "rm", "--force", "db", seconds=120).stderr
+        snapshot(cluster)
+        cluster.swarmpy(*shlex.split(re.search(r"swarmpy (snapshot restore .*)", removal)[1]), seconds=120)
+        start(cluster, "db", "m1")
+        wait_for_data(cluster, "db", digest)
+        assert not problems(cluster)
+
+
+def test_snapshots_give_way_in_order_and_say_so():
+    def kept():
+        return cluster.swarmpy("snapshot", "ls", "--format={{.ID}} {{.Status}}").stdout
+
+    with new_lab("order", workers=0) as cluster:
+        move_to_small_disk(cluster, "m1", DISK)
+        start(cluster, "db", "m1")
+        try:
+            taken = []
+            for _ in range(4):
+                fill(cluster, "db", 7)
+                taken.append(snapshot(cluster))
+            assert [f"{key[:12]} complete" in kept() for key in taken] == [True, False, True, True]
+
+            start(cluster, "huge", "m1", "--snapshot-command=true")
+            fill(cluster, "huge", 28)
+            assert not snapshot(cluster, check=False)
+            (problem,) = problems(cluster)
+            assert (problem["name"], problem["label"]) == ("huge", "No recent snapshot")
+            assert "no room" in problem["detail"]
+            assert "@127.0.0.1" not in problem["detail"]
+            assert f"{taken[0][:12]} complete" in kept(), "what cannot fit displaces nothing"
+            cluster.swarmpy(*shlex.split(problem["fix"].rpartition("run: swarmpy ")[2]))
+            shell(cluster, "db", "rm /data/file")
+            snapshot(cluster)
+            assert not problems(cluster)
+
+            used = int(shell(cluster, "db", "df /data | tail -n 1").split()[4].rstrip("%"))
+            fill(cluster, "huge", 85 - used + 18, "more")
+            wait_until(lambda: "before it shrank" in str(problems(cluster)), 90, "the loss is reported")
+        finally:
+            print(cluster.swarmpy("status", check=False).stdout, kept(), shell(cluster, "db", "df /data"))
+            print(*(line for line in log(cluster, "m1").splitlines() if "snapshot" in line), sep="\n")
+
+
+def test_a_snapshot_that_the_threshold_refuses_gets_room_and_is_repeated():
+    def health():
+        return cluster.swarmpy("snapshot", "ls", "--volumes", "--format={{.ID}} {{.Status}}").stdout
+
+    with new_lab("threshold", workers=0) as cluster:
+        move_to_small_disk(cluster, "m1", DISK)
+        start(cluster, "db", "m1", "--snapshot-command=true")
+        for _ in range(3):
+            fill(cluster, "db", 6)
+            snapshot(cluster)
+        used = int(shell(cluster, "db", "df /data | tail -n 1").split()[4].rstrip("%"))
+        cluster.exec_on("m1", "fallocate", f"--length={DISK * (82 - used) // 100}M", "/run/small/other")
+        digest = fill(cluster, "db", 6)
+        assert not snapshot(cluster, check=False)
+        wait_until(lambda: "db ok" in health(), 90, "the snapshot is repeated")
+        shell(cluster, "db", "rm /data/file")
+        cluster.swarmpy("snapshot", "restore", "--overwrite", "db", seconds=120)
+        wait_for_data(cluster, "db", digest)
+
+
+def test_the_manager_that_survives_restores_a_volume():
+    with new_lab("survivor", managers=3, workers=0) as cluster:
+        start(cluster, "db", "m1")
+        digest = fill(cluster, "db", 1)
+        cluster.swarmpy("service", "update", "--constraint-rm=node.hostname==m1", "db", seconds=120)
+        snapshot(cluster)
+        assert all(list(state_dir(cluster, one).glob("snapshots/*/config")) for one in cluster.managers)
+        for lost in ("m1", "m2"):
+            cluster.kill(lost, "node")
+        cluster.swarmpy("init", "--force-new-cluster", node="m3", seconds=120)
+        wait_until(lambda: cluster.nodes("m3")["m1"]["Status"] == "Down", 90, "m1 is down")
+        for lost in ("m1", "m2"):
+            cluster.swarmpy("node", "demote", lost, node="m3")
+            cluster.swarmpy("node", "rm", "--force", lost, node="m3")
+        cluster.swarmpy("snapshot", "restore", "--from=m1", "db", node="m3", seconds=120)
+        wait_for_data(cluster, "db", digest, node="m3")
+
+
+def test_workers_hand_over_and_the_last_manager_shows_the_password():
+    with new_lab("leaving", workers=2) as cluster:
+        move_to_small_disk(cluster, "m1", DISK)
+        start(cluster, "db", "m1")
+        digest = fill(cluster, "db", 10)
+        key = snapshot(cluster)
+        shell(cluster, "db", "rm /data/file")
+        used = int(shell(cluster, "db", "df /data | tail -n 1").split()[4].rstrip("%"))
+        cluster.exec_on("m1", "fallocate", f"--length={DISK * (79 - used) // 100}M", "/run/small/other")
+        for worker in cluster.workers:
+            cluster.swarmpy("node", "update", "--availability=drain", worker)
+        cluster.swarmpy("leave", node="w1", seconds=120)
+        refused = cluster.swarmpy("leave", node="w2", check=False, seconds=120)
+        assert "only node w2 has the snapshots of db, and no other node has room" in refused.stderr
+
+        cluster.exec_on("m1", "rm", "/run/small/other")
+        cluster.swarmpy("node", "rm", "--force", "w2", seconds=120)
+        cluster.swarmpy("node", "rm", "w1")
+        cluster.swarmpy("snapshot", "restore", "--overwrite", f"--at={key}", "db", seconds=120)
+        wait_for_data(cluster, "db", digest)
+
+        password = cluster.swarmpy("snapshot", "password").stdout.strip()
+        assert password in on_terminal(cluster, "leave", "--force", node="m1")
+        address = cluster.exec_on("m1", "hostname", "-I").stdout.split()[0]
+        shown = on_terminal(cluster, "init", f"--advertise-addr={address}", node="m1")
+        assert cluster.swarmpy("snapshot", "password").stdout.strip() in shown
+
+
+def test_the_listing_lacks_what_was_lost_with_dead_nodes():
+    with new_lab("dead", workers=2) as cluster:
+        start(cluster, "db", "m1")
+        fill(cluster, "db", 1)
+        key = snapshot(cluster)
+        for worker in cluster.workers:
+            cluster.kill(worker, "node")
+        for worker in cluster.workers:
+            wait_until(lambda one=worker: cluster.nodes()[one]["Status"] == "Down", 60, "it is down")
+            cluster.swarmpy("node", "rm", worker)
+        listing = cluster.swarmpy("snapshot", "ls", "--format={{.ID}} {{.Status}}").stdout
+        assert f"{key[:12]} partial" in listing
+        assert [(one["name"], one["label"]) for one in problems(cluster)] == [("db", "No recent snapshot")]
+        snapshot(cluster)
+        assert not problems(cluster)
+
+
+def test_redis_with_persistence_is_stored_while_a_stack_takes_long(tmp_path):
+    def volumes():
+        return cluster.swarmpy("snapshot", "ls", "--volumes", "--format={{.Status}}").stdout.split()
+
+    with new_lab("redis", workers=0) as cluster:
+        (tmp_path / "Dockerfile").write_text("FROM sleeper\nVOLUME /data\n")
+        cluster.engine("build", "-q", "-t", "redis:7", str(tmp_path), node="m1")
+        script = "echo row >/data/file; exec sleep 1000"
+        for name, value in (("store", "yes"), ("cache", "no")):
+            flags = "--entrypoint=sh", "--stop-signal=KILL"
+            cluster.create(name, *flags, image="redis:7", command=("-c", script, "--appendonly", value))
+            cluster.wait_running(name, 1, seconds=90)
+        start(cluster, "slow", "m1", "--label=com.docker.stack.namespace=app", "--snapshot-command=sleep 900")
+        cluster.swarmpy("snapshot", "create", "--detach", "--stack=app")
+        cluster.swarmpy("snapshot", "configure", "--schedule=* * * * *")
+        wait_until(lambda: "ok" in volumes(), 240, "the cluster's snapshot")
+        assert sorted(volumes()) == ["excluded", "ok", "pending"]
