@@ -54,7 +54,7 @@ def test_four_losses_are_undone_by_the_printed_commands(tmp_path):
         return set(results[-1].stdout.split())
 
     def scheduled():
-        rows = cluster.swarmpy("snapshot", "ls", "--format={{.Type}} {{.Status}} {{.Time}}").stdout
+        rows = cluster.swarmpy("snapshot", "ls", "--format={{.Type}} {{.Status}} {{.ID}}").stdout
         return re.findall(r"^snapshot complete (\S+)", rows, re.MULTILINE)
 
     def waits():
@@ -92,7 +92,7 @@ def test_four_losses_are_undone_by_the_printed_commands(tmp_path):
         wait_until(lambda: len(scheduled()) > len(earlier), 180, "a snapshot that nobody asked for")
         sql("delete from people")
         advice = cluster.swarmpy("snapshot", "ls").stderr
-        follow_advice(cluster, advice.replace("TIME", scheduled()[-1]).replace("VOLUME", "app_data"))
+        follow_advice(cluster, advice.replace("ID", scheduled()[-1]).replace("VOLUME", "app_data"))
         assert sql("select name from people") == {"ada", "bob"}
         for command in (("status",), ("volume", "ls"), ("snapshot", "ls"), ("doctor", "--cluster")):
             print(cluster.swarmpy(*command, check=False).stdout)

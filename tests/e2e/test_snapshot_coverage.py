@@ -94,7 +94,7 @@ def test_binds_and_an_images_volume_are_restored_and_idle_volumes_are_not_read(t
         shell("for file in /state/file /files/file /files/new /single; do echo later >$file; done")
         listing = cluster.swarmpy("snapshot", "ls")
         at = re.findall(r"\d{4}-\S+Z", listing.stdout)[-1]
-        advice = re.search(r"swarmpy (snapshot restore .*)", listing.stderr)[1].replace("TIME", at)
+        advice = re.search(r"swarmpy (snapshot restore .*)", listing.stderr)[1].replace("ID", at)
         refused = cluster.swarmpy("snapshot", "restore", f"{host}/files", check=False)
         assert (refused.returncode, "use --overwrite" in refused.stderr) == (1, True), refused.stderr
         for name in (f"{host}/db", f"{host}/files", image_volume, f"{host}/single"):

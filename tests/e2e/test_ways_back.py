@@ -6,9 +6,11 @@ import shlex
 import tarfile
 
 import pytest
+from playwright.async_api import expect
 
 from tests.e2e.outsider import Outsider
 from tests.e2e.private_labs import new_lab
+from tests.web.browser import browser_page, dashboard_process, go, region, row
 
 pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.full, pytest.mark.timeout(900)]
 
@@ -23,13 +25,32 @@ services:
 volumes:
   data:
 """
+TWO_VOLUMES = """
+x-service: &service
+  image: registry:5000/%s
+  command: [sleep, "9999"]
+  stop_grace_period: 1ms
+services:
+  db:
+    <<: *service
+    volumes: ["data:/data"]
+    deploy: {update_config: {monitor: 1ms}}
+  web:
+    <<: *service
+    volumes: ["files:/data"]
+    deploy: {update_config: {monitor: 1ms}, labels: {io.swarmpy.snapshot-command: "test ! -e /fail"}}
+volumes:
+  data:
+  files:
+"""
+WRITERS = {"acme_data": "acme_db", "acme_files": "acme_web"}
 
 
 class Site:
     """A lab, and the deployer of the stack `acme`."""
 
-    def __init__(self, cluster, directory):
-        self.cluster, self.directory = cluster, directory
+    def __init__(self, cluster, directory, stack=STACK):
+        self.cluster, self.directory, self.stack = cluster, directory, stack
 
     def add_deployer(self):
         self.cluster.swarmpy("swarm", "update", "--api-port", "2376")
@@ -42,7 +63,7 @@ class Site:
         return done.stdout + done.stderr
 
     def file(self, image="busybox"):
-        (path := self.directory / "compose.yaml").write_text(STACK % image)
+        (path := self.directory / "compose.yaml").write_text(self.stack % image)
         return str(path)
 
     def deploy(self, image="busybox"):
@@ -55,8 +76,12 @@ class Site:
     def write(self, text, service="acme_db"):
         self.shell(f"echo {text} >/data/rows", service)
 
-    def read(self):
-        return self.shell("cat /data/rows || true")
+    def write_all(self, text):
+        for service in WRITERS.values():
+            self.write(text, service)
+
+    def read(self, service="acme_db"):
+        return self.shell("cat /data/rows || true", service)
 
     def snapshot(self):
         self.cluster.swarmpy("snapshot", "create", "--quiet", seconds=120, check=False)
@@ -110,3 +135,59 @@ def test_a_deployer_gets_its_own_data_back_and_no_other(tmp_path):
         assert site.shell("stat -c '%u:%g %a' /data; ls /data").split() == ["70:71", "700", "imported"]
         site.run(undo)
         assert site.read() == "new"
+
+
+async def shown_commands(cluster, expired):
+    """Return the commands on the stack's page, and those on the page of volumes."""
+    async with dashboard_process(cluster.socket("m1", "SWARMPY_HOST")) as url, browser_page() as page:
+        await page.goto(url)
+        await go(page, "Stacks", "acme")
+        history = region(page, "Releases and snapshots")
+        await expect(history).to_contain_text("Partial")
+        await expect(history).not_to_contain_text(expired)
+        of_stack = await history.locator(".command").all_inner_texts()
+        await go(page, "Volumes")
+        await expect(row(page, "Moved")).to_have_count(1)
+        await expect(row(page, "Moved").locator(".command")).to_have_count(0)
+        return of_stack, await page.locator("main .command").all_inner_texts()
+
+
+@pytest.mark.browser
+async def test_each_command_of_the_dashboard_gives_the_data_of_its_row(tmp_path):
+    with new_lab("dashboard-ways", workers=1) as cluster:
+        cluster.swarmpy("snapshot", "configure", "--schedule=none", "--keep=last=3", seconds=120)
+        site = Site(cluster, tmp_path, TWO_VOLUMES)
+        site.add_deployer()
+        site.deploy()
+        texts = {}
+        for text in ("expired", "complete", "partial", "last"):
+            if text == "last":
+                site.write_all("released")
+                site.deploy("web:1")
+            site.write_all(text)
+            site.shell("touch /fail" if text == "partial" else "true", "acme_web")
+            texts[site.snapshot()] = text
+            site.shell("rm -f /fail", "acme_web")
+        [home] = (task["Node"] for task in cluster.tasks("acme_db"))
+        site.run(f"volume move --to {'m1' if home == 'w1' else 'w1'} acme_data")
+        expired, _, partial, _ = texts
+        assert "did not store" in site.run(f"snapshot restore --overwrite --at {partial} acme_files", code=1)
+        assert "not found" in site.run(f"snapshot restore --overwrite --at {expired} acme_files", code=1)
+
+        of_stack, of_volumes = await shown_commands(cluster, expired)
+        results = []
+        for command in (*of_volumes, *of_stack):
+            site.write_all("later")
+            site.run(command)
+            found = {name: site.read(service) for name, service in WRITERS.items()}
+            results.append({name: text for name, text in found.items() if text != "later"})
+            if named := re.search(r"--at (\w+)", command):
+                assert results[-1] == {command.split()[-1]: texts[named[1]]}
+        assert results == [
+            *[{"acme_data": "last"}, {"acme_files": "last"}] * 2,
+            dict.fromkeys(WRITERS, "released"),
+            {"acme_data": "partial"},
+            {"acme_data": "complete"},
+            {"acme_files": "complete"},
+            {},  # the code of release 1
+        ]

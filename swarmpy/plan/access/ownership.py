@@ -118,7 +118,7 @@ class Owner:
         the services that wrote to it count too.
         """
         if not self.owns_name(name):
-            return False
+            return self._keeps_volume(name)
         if self.mounts_volume(name):
             return True
         return not any(_overlap(name, other) for other, _ in self._other_volumes) and all(
@@ -127,6 +127,13 @@ class Owner:
             if _overlap(name, record.name)
             for user in (*record.users, *record.left_by)
         )
+
+    def _keeps_volume(self, name: str) -> bool:
+        """Return whether the Engine named the volume for the image of one of the stack's services."""
+        records = self.state.volumes_named(name)
+        services = (one.kept_for and self.state.service_named(one.kept_for.service) for one in records)
+        is_own = bool(records) and all(one and stack_of(one) == self.stack for one in services)
+        return is_own and not self.only_others_mount(name)
 
     def mounts_volume(self, name: str) -> bool:
         """Return whether a service of the stack mounts the volume."""

@@ -32,6 +32,7 @@ from swarmpy.model.objects import (
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.access.masking import Mask, stack_of_any, stored_secrets
 from swarmpy.plan.access.ownership import Owner, specs_of, stack_of, with_previews
+from swarmpy.plan.access.snapshots import narrowed_runs, redacted_settings
 from swarmpy.plan.orchestrator.slots import spec_parts
 from swarmpy.plan.volumes.data import bound_paths
 from swarmpy.state.changes import Put
@@ -149,7 +150,7 @@ SELECTORS: dict[str, Selector | None] = {
     "snapshot-placement": None,
 }
 """By kind, the objects that a user sees who is limited to some stacks. A viewer of all stacks sees all of
-them. A kind with None, or without an entry, is for admins only.
+them. A kind with None, or without an entry, is for admins only, but a deployer gets a part of the snapshots.
 """
 
 
@@ -280,6 +281,12 @@ class View:
         cluster = state.cluster and Cluster(**{key: getattr(state.cluster, key) for key in CLUSTER_FIELDS})
         if cluster and (driver := cluster.view.task_defaults.log_driver) and driver.options:
             cluster = replace(cluster, spec=redact_spec(cluster.spec))
+        if cluster and state.cluster and state.cluster.snapshots and self._user.role == "deployer":
+            cluster = replace(cluster, snapshots=redacted_settings(state.cluster.snapshots))
+            names = {one.name for one in tables["volumes"].rows.values()}
+            names.update(one.path for one in tables["bind_sources"].rows.values())
+            runs = narrowed_runs(state.snapshots, seen.stacks, names)
+            tables["snapshots"] = Table({run.id: run for run in runs})
         return dataclasses.replace(state, cluster=cluster, indexes=build_indexes(tables), **tables)
 
     def _redact(

@@ -12,7 +12,7 @@ from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_active, is_usable, lacks_only_daemon
 from swarmpy.plan.volumes import recovery, replicas, restores
 from swarmpy.plan.volumes.mounts import node_name, user_of
-from swarmpy.plan.volumes.saved import volume_entries
+from swarmpy.plan.volumes.saved import last_good, restore_command, short_time, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 START_DAEMON = "start the daemon there, or shut the machine down if it is lost"
@@ -86,9 +86,10 @@ def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wa
     start = "start the node, or " if exists else ""
     if names[0].startswith("/"):
         entry = volume_entries(state).get((names[0], node_id))
-        restore = (
-            f"restore it with 'swarmpy snapshot restore {names[0]}', or " if entry and entry.taken_at else ""
-        )
+        restore = ""
+        if entry and entry.taken_at:
+            command = restore_command(state, (names[0], node_id), "", overwrite=False)
+            restore = f"have an admin restore it with '{command}', or "
         return Wait(text, start + restore + relocation_advice(names[0]))
     lost = state.volume_on(names[0], node_id)
     remedy = recovery.advice(state, lost) if lost else ""
@@ -113,8 +114,10 @@ def for_missing(state: ClusterState, volume: Volume) -> Wait:
     if volume.driver != "local" or "device" in volume.options:
         remedies = ["create it there again with its driver and options"]
     else:
-        has_snapshots = state.cluster is not None and state.cluster.snapshots is not None
-        remedies = [f"restore it with 'swarmpy snapshot restore {name}'"] if has_snapshots else []
+        remedies = []
+        if entry := last_good(state, volume_entries(state), volume):
+            command = restore_command(state, (name, entry.node_id), entry.snapshot_id, overwrite=False)
+            remedies.append(f"restore its data of {short_time(entry.taken_at)} with '{command}'")
         remedies.append(f"import a backup with 'swarmpy volume import --node {node}'")
     return Wait(
         f"{located(state, [name], volume.node_id)}, which was deleted outside swarmpy",

@@ -2,14 +2,18 @@
 
 import shlex
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.snapshots.api.volume_field import SNAPSHOT
 from swarmpy.features.snapshots.plan.owners import stack_of_entry
-from swarmpy.model.objects import VolumeUser
+from swarmpy.model.objects import ImageVolume, VolumeUser
 from swarmpy.model.snapshots import SavedVolume
+from swarmpy.plan.access.view import View
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.plan.volumes.saved import short_time
+from swarmpy.plan.volumes.waits import for_missing
 from swarmpy.state.changes import Delete, Put
 from tests.api.access.conftest import STACK
 from tests.api.access.snapshot_history import History, commands_in
@@ -205,3 +209,44 @@ async def test_a_volume_that_was_never_removed_needs_no_choice(history):
     await three_snapshots(history)
     assert await history.restore(history.team.ci, *RESTORE, "shop_data") == {"shop_data": "three"}
     assert "starts empty" not in str(await history.deploy("shop", "data", "uploads", "more"))
+
+
+async def test_a_deployer_is_told_the_same_way_back_for_a_missing_volume_as_an_admin(history):
+    team = history.team
+    await history.deploy("bank", "data")
+    record = replace(team.state.volume_on("shop_data", history.node.id), missing=True)
+    assert "snapshot restore" not in for_missing(team.state, record).remedy
+    await history.take(failing=["bank_data"])
+    view = View(team.state.users["ci"]).of(team.state)
+    remedy = for_missing(view, record).remedy
+    assert remedy == for_missing(team.state, record).remedy
+    assert await history.restore(team.ci, *commands_in(remedy)[0]) == {"shop_data": "first"}
+    seen = msgspec.json.encode([*view.snapshots, view.cluster.snapshots]).decode()
+    assert not any(word in seen for word in ("bank", "/backups", "secret"))
+    assert "napshot" not in (await team.run("swarmpy", team.ci, "status"))[1]
+
+
+async def test_a_deployer_restores_the_volume_that_only_its_image_declares(history):
+    for stack, digit in (("shop", "a"), ("billing", "b")):
+        record = new_volume(history.team.state, digit * 64, history.node.id)
+        users = (VolumeUser(f"{stack}_db", 1),)
+        history.change(Put(replace(record, users=users, kept_for=ImageVolume(f"{stack}_db", "/data"))))
+        history.content[record.name], history.labels[record.name] = stack, {}
+    await history.take()
+    assert await history.restore(history.team.ci, *RESTORE, "a" * 64) == {"a" * 64: "shop"}
+    assert "grant" in await history.restore(history.team.ci, *RESTORE, "b" * 64)
+
+
+async def test_a_viewer_is_shown_no_command(history):
+    team = history.team
+    await history.deploy("shop", "data")
+    state = team.state
+    history.change(*(Put(replace(one, state="succeeded")) for one in state.releases))
+    await history.take()
+    for user in ("ci", "guest", "auditor"):
+        _, reply = await getattr(team, user).call("GET", "/swarmpy/v1/stacks/shop/releases")
+        field = SNAPSHOT.values(team.state.at, team.state, team.state.users[user])[
+            "shop_data", history.node.id
+        ]
+        assert field["last_good_at"]
+        assert ["command" in reply["releases"][0], bool(field["command"])] == [user == "ci"] * 2

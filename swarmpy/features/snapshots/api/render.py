@@ -11,6 +11,7 @@ from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings
 from swarmpy.model.restic import DEFAULT_VERIFY_WEEKS
 from swarmpy.model.snapshots import MANIFEST, ResticSnapshot, erased_ids
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.access.snapshots import HIDDEN_CAUSE
 from swarmpy.plan.volumes.saved import Key, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
@@ -186,5 +187,5 @@ def for_deployer(listed: Json) -> Json:
     """Return a listing without the settings and the error, which may name others."""
     return listed | {
         "settings": listed["settings"] and {key: listed["settings"][key] for key in ("suspended", "overdue")},
-        "error": listed["error"] and "ask an admin for the cause",
+        "error": listed["error"] and HIDDEN_CAUSE,
     }

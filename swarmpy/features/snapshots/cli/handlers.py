@@ -180,7 +180,7 @@ def ls(parsed: ParsedArgs) -> int:
     )
     print_list(rows, headers | on_request, tuple(headers), format_=format_, quiet=quiet)
     if not (quiet or format_) and any(item["restic_id"] for item in items):
-        warn("To return a volume to a time: swarmpy snapshot restore --overwrite --at TIME VOLUME")
+        warn("To return a volume to a snapshot: swarmpy snapshot restore --overwrite --at ID VOLUME")
     if not reply["settings"]:
         warn("Warning: snapshots are turned off: see 'swarmpy snapshot configure'")
     elif reply["settings"]["suspended"]:

@@ -42,6 +42,10 @@ class Owners:
     def of_volume(self, name: str, labels: dict[str, str]) -> str:
         """Return the stack whose deployers could read the volume now, unless its label says otherwise."""
         fitting = [self._owner(stack) for stack in _prefixes(name)]
+        for kept_for in filter(None, (one.kept_for for one in self._state.volumes_named(name))):
+            service = self._state.service_named(kept_for.service)
+            if service is not None and self._owner(stack_of(service)).owns_volume(name):
+                return stack_of(service)
         for owner in fitting:
             if owner.mounts_volume(name) and owner.owns_volume(name):
                 return owner.stack
@@ -118,9 +122,12 @@ class Access:
         return self.allows(entry.name, stack_of_entry(self._state, entry), entry.taken_at)
 
     def check(self, manifests: Iterable[Manifest], restores: Iterable[VolumeRestore]) -> None:
-        """Raise PermissionDenied unless the entries that the restores read are allowed."""
+        """Raise PermissionDenied unless the entries that the restores read are allowed.
+
+        A local copy is removed with its volume, so it is never another's.
+        """
         read = {(one.name, one.snapshot) for one in restores}
-        for entry in (one for manifest in manifests for one in manifest.volumes):
+        for entry in (one for manifest in manifests for one in manifest.volumes if not one.copy):
             if (entry.name, entry.restic_id) in read and not self.allows_entry(entry):
                 raise PermissionDenied(f"volume {entry.name} cannot go back. {OTHERS_DATA}")
 

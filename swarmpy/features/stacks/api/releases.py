@@ -87,8 +87,10 @@ class ReleasesApi:
             listed[-1]["awaits_promotion"] = bool(running) and all(
                 service and awaits_promotion(now, state, service) for service in running
             )
+        user = restricted_user()
+        may_roll_back = user is None or (user.role == "deployer" and stack in user.stacks)
         for release, item in zip(releases[:-1], listed, strict=False):
-            if release.state == "succeeded" and release.specs:
+            if may_roll_back and release.state == "succeeded" and release.specs:
                 item["command"] = shlex.join(
                     ("swarmpy", "stack", "rollback", "--to", str(release.number), stack)
                 )

@@ -1,0 +1,29 @@
+"""What a deployer's view has of snapshots: enough to be told the same ways back as an admin."""
+
+from collections.abc import Collection, Iterable, Iterator, Set
+
+from msgspec.structs import replace
+
+from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings
+
+HIDDEN_CAUSE = "ask an admin for the cause"
+"""Takes the place of an error, which may name other stacks' volumes or the repository."""
+
+
+def redacted_settings(settings: SnapshotSettings) -> SnapshotSettings:
+    """Keep only what decides whether a volume is stored. Without a schedule, no snapshot seems overdue."""
+    repository = Repository(location="", password="")
+    return SnapshotSettings(repository=repository, exclude=settings.exclude, legacy_nodes=())
+
+
+def narrowed_runs(runs: Iterable[Snapshot], stacks: Collection[str], names: Set[str]) -> Iterator[Snapshot]:
+    """Yield the runs that concern the volumes and bind sources `names`, with nothing about any other."""
+    for run in runs:
+        own = (one for one in run.volumes if one.name in names)
+        volumes = tuple(replace(one, error=one.error and HIDDEN_CAUSE) for one in own)
+        scope = run.scope and replace(run.scope, volumes=tuple(key for key in run.keys if key[0] in names))
+        is_own = bool(scope.volumes and scope.stack in ("", *stacks)) if scope else bool(volumes)
+        if is_own:
+            errors = (HIDDEN_CAUSE,) if scope and run.errors else ()
+            bare = replace(run, progress="", retention_error="", displaced=(), stored=0, size=0, added=0)
+            yield replace(bare, errors=errors, volumes=volumes, scope=scope)
