@@ -112,6 +112,7 @@ def test_the_root_keeps_its_owner_and_mode_unless_the_archive_has_it(house, top,
         root = Path(volume.mountpoint).stat()
         assert (root.st_uid, root.st_gid, stat.S_IMODE(root.st_mode)) == expected
         assert await files_in(volumes) == ["second"]
+        await volumes.remove("data")
 
     Host(house).run(scenario)
 
