@@ -13,7 +13,7 @@ from swarmpy.model.grants import Grant
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import User, VolumeRestore, VolumeSnapshot
 from swarmpy.model.snapshots import Manifest, Part, SavedVolume
-from swarmpy.plan.access.commands import owns_data
+from swarmpy.plan.access.commands import check_rolled_back, owns_data
 from swarmpy.plan.access.ownership import Owner, known_stacks, stack_of
 from swarmpy.state.cluster_state import ClusterState
 
@@ -120,6 +120,15 @@ class Access:
     def allows_entry(self, entry: SavedVolume) -> bool:
         """Like `allows`."""
         return self.allows(entry.name, stack_of_entry(self._state, entry), entry.taken_at)
+
+    def may_roll_back(self, stack: str, name: str) -> bool:
+        """Return whether the user's rollback of the stack may replace a volume or a bind source."""
+        try:
+            if self.user is not None:
+                check_rolled_back(self._state, self.user, stack, name)
+        except PermissionDenied:
+            return False
+        return True
 
     def check(self, manifests: Iterable[Manifest], restores: Iterable[VolumeRestore]) -> None:
         """Raise PermissionDenied unless the entries that the restores read are allowed.

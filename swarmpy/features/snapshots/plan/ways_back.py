@@ -5,10 +5,10 @@ from collections.abc import Iterable, Iterator, Mapping, Set
 from swarmpy.features.snapshots.plan.exclusion import excluded_names
 from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.features.snapshots.plan.schedule import settings_of
-from swarmpy.model.objects import Snapshot, VolumeSnapshot
+from swarmpy.model.objects import Release, Snapshot, VolumeSnapshot
 from swarmpy.model.snapshots import ResticSnapshot, stored_name
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import data, history
+from swarmpy.plan.releases import coverage, data, history
 from swarmpy.plan.volumes.saved import Key, data_of, last_good, restore_command
 from swarmpy.state.cluster_state import ClusterState
 
@@ -57,10 +57,17 @@ class StackWays:
         for run in (one for one in runs if not one.verify and not 0 < one.started_at < first):
             manifest = manifests.get(run.id)
             due = self._due(run)
-            stored = list(self._stored(run, manifest, due)) if manifest else []
-            if stored or due:
-                found[run.id] = self._commands(run, stored, due)
+            stored = dict(self._stored(run, manifest, due)) if manifest else {}
+            if rollback := self._rollback(run, {self._present(key) for key in stored}, due):
+                found[run.id] = [rollback]
+            elif stored or due:
+                allowed = (key for key, is_allowed in stored.items() if is_allowed)
+                found[run.id] = [_command(self._state, key, run.id, self._present(key)[1]) for key in allowed]
         return found
+
+    def _present(self, key: Key) -> Key:
+        """Follow a volume to the node that has it now."""
+        return key if key in self._keys else (key[0], dict(self._keys)[key[0]])
 
     def _due(self, run: Snapshot) -> list[Key]:
         """Return the stack's volumes that the run was to store: those of its scope, or else the older."""
@@ -74,37 +81,38 @@ class StackWays:
         names -= excluded_names(state, names, settings.exclude if settings else ())
         return [key for key in self._keys if key[0] in names]
 
-    def _stored(self, run: Snapshot, manifest: ResticSnapshot, due: list[Key]) -> Iterator[Key]:
-        """Yield the stack's volumes that the run itself stored, each with the node that had it then."""
+    def _stored(self, run: Snapshot, manifest: ResticSnapshot, due: list[Key]) -> Iterator[tuple[Key, bool]]:
+        """Yield the stack's volumes that the run itself stored, on their nodes of that time, each with
+        whether the user may restore it.
+        """
         if not manifest.parts:  # before 0.9.0
             if "complete" in manifest.tags and self._erased.isdisjoint(manifest.values("uses")):
-                yield from (key for key in due if self._access.allows_unrecorded(key[0], run.started_at))
+                yield from ((key, self._access.allows_unrecorded(key[0], run.started_at)) for key in due)
             return
-        for part in filter(self._access.allows_part, manifest.parts):
+        for part in manifest.parts:
             key = self._names.get(part.name, ""), part.node_id
             is_own = key in self._keys or (key[0] and part.in_use)
             if is_own and run.id.startswith(part.snapshot_id) and part.restic_id not in self._erased:
-                yield key
+                yield key, self._access.allows_part(part)
 
-    def _commands(self, run: Snapshot, stored: list[Key], due: list[Key]) -> list[str]:
-        is_whole = run.state == "complete" and {name for name, _ in stored} >= {name for name, _ in due}
-        if is_whole and (rollback := self._rollback(run)):
-            return [rollback]
-        holders = dict(self._keys)
-        return [
-            _command(self._state, key, run.id, key[1] if key in self._keys else holders[key[0]])
-            for key in stored
-        ]
+    def _rollback(self, run: Snapshot, stored: set[Key], due: list[Key]) -> str:
+        """Data from just before a release goes back together with the code that ran on it, if all can."""
+        state = self._state
+        release = self._following(run)
+        if release is None or not stored or not data.may_change_data(state, release):
+            return ""
+        if release.data is not None:
+            is_whole = stored.issuperset(due)
+        else:
+            is_whole = not coverage.why_not_undoable(state, self._stack, stored, release.created_at)
+        is_allowed = all(self._access.may_roll_back(self._stack, name) for name, _ in stored)
+        return data.undo_command(state, release) if is_whole and is_allowed else ""
 
-    def _rollback(self, run: Snapshot) -> str:
-        """Data from just before a release goes back together with the code that ran on it."""
+    def _following(self, run: Snapshot) -> Release | None:
+        """Return the stack's release that the run precedes."""
         scope = run.scope
         for release in history.releases_of(self._state, self._stack):
             reason = "replaced" if release.data else "release"
             if scope and (scope.reason, scope.stack, scope.release) == (reason, self._stack, release.number):
-                return (
-                    data.undo_command(self._state, release)
-                    if data.may_change_data(self._state, release)
-                    else ""
-                )
-        return ""
+                return release
+        return None

@@ -92,13 +92,15 @@ const releaseRow = (release, actions) => ({
   commands: release.command ? [release.command] : [],
 });
 
+const extent = ({ state }) => (state === "partial" ? "A part of the data" : "All data");
+
 const snapshotRow = ({ scope, ...snapshot }) => ({
   id: snapshot.id,
   at: snapshot.started_at,
   name: ["Snapshot ", muted(mono(snapshot.id.slice(0, 12)))],
   state: status(snapshot),
   about: [
-    scope?.release ? `The data before release ${scope.release}` : (REASONS[scope?.reason] ?? "All data"),
+    scope?.release ? `The data before release ${scope.release}` : (REASONS[scope?.reason] ?? extent(snapshot)),
     snapshot.errors.map(errorLine),
   ],
   precedes: scope?.release,
