@@ -107,6 +107,8 @@ class EnvSyntax:
     is_compose: bool = False
     running: Callable[[], Iterable[Mapping[str, str]]] = tuple
     """Returns the variables of each deployed service. A file that they got in Compose's syntax keeps it."""
+    merges_as_compose: bool = False
+    """Whether an empty value overrides and stays empty, and `environment` wins over any file's `env_file`."""
 
 
 @dataclass
@@ -127,6 +129,8 @@ class Context:
     overlay: EnvOverlay | None = None
     env_syntax: EnvSyntax = field(default_factory=EnvSyntax)
     problems: Problems = field(default_factory=strict)
+    contents: dict[str, bytes] = field(default_factory=dict, repr=False)
+    """The files that have been read, by path. A pipe could not be read again."""
 
     def note_passed(self, name: str, value: str | None, where: str, path: str = "") -> None:
         """Record that a variable is passed to a container."""
@@ -165,10 +169,13 @@ class Context:
     def read(self, path: str, where: str) -> str:
         """Read a UTF-8 file, or standard input for "-". A byte order mark and line ends are normalised."""
         name = display_name(path)
-        if path == "-":
+        if path in self.contents:
+            data = self.contents[path]
+        elif path == "-":
             data = sys.stdin.buffer.read(MAX_FILE_BYTES + 1)
         else:
             data = read_bytes(path, where, MAX_FILE_BYTES)
+        self.contents[path] = data
         if len(data) > MAX_FILE_BYTES:
             raise ComposeError(f"{name}:1", f"the file is larger than {MAX_FILE_BYTES >> 20} MiB; split it")
         self.budget.spend(where or f"{name}:1", 20, len(data))

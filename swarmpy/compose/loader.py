@@ -48,25 +48,27 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
     overlay: EnvOverlay | None = None,
     problems: Problems | None = None,
     env_syntax: EnvSyntax | None = None,
+    contents: dict[str, bytes] | None = None,
 ) -> Project:
     """Load and merge Compose files. "-" is standard input; with no files, look for a default name.
 
     Variables come from `environ`, then from `env_files` or else the `.env` beside the first file. `name` is
     the stack's name and `commit` the project's git commit, if they are known. With `problems`, a missing
-    variable or file is noted there, here and in `convert`, and the caller must check for that.
+    variable or file is noted there, here and in `convert`, and the caller must check for that. Loads that
+    share their `contents` read each file once.
     """
     provided = {COMMIT_VARIABLE: commit, **environ} if commit else environ
     context = Context(provided, interpolate=interpolate, overlay=overlay, problems=problems or strict())
     context.env_syntax = env_syntax or EnvSyntax()
+    if contents is not None:
+        context.contents = contents
     by_default = not files
     files = files or [_default_file(context)]
     context, from_files = _project_context(context, os.path.dirname(os.path.abspath(files[0])), env_files, "")
-    for variable, flag, given in (
-        ("COMPOSE_FILE", "-c", not by_default),
-        ("COMPOSE_ENV_FILES", "--env-file", env_files),
-    ):
-        if context.variables.get(variable) and not given:
-            context.warn(f"{display_name(files[0])}:1", f"{variable} is not read; name the files with {flag}")
+    if by_default:
+        _warn_if_set("COMPOSE_FILE", "-c", files[0], context)
+    if not env_files:
+        _warn_if_set("COMPOSE_ENV_FILES", "--env-file", files[0], context)
     parsed = [(path, _parse(path, "", context)) for path in files]
     context.project_name.value = name or _project_name(parsed, context)
     model = _load_files(parsed, context, "", ())
@@ -92,7 +94,13 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
         context.uses,
         context.env_files,
         context.problems,
+        context.env_syntax.merges_as_compose,
     )
+
+
+def _warn_if_set(variable: str, flag: str, path: str, context: Context) -> None:
+    if context.variables.get(variable):
+        context.warn(f"{display_name(path)}:1", f"{variable} is not read; name the files with {flag}")
 
 
 def _project_name(files: Sequence[_File], context: Context) -> str:
@@ -383,6 +391,8 @@ def _fill_empty_variables(
     """Give each variable that has no value, or an empty one, its value from the user's environment."""
     where = variables.where
     for key, value in variables.items():
+        if value == "" and context.env_syntax.merges_as_compose:
+            continue
         if value == "":  # it may be empty on purpose, so only a release's record tells of a loss
             is_set = key in environ
             has_effect = bool(environ.get(key))

@@ -95,7 +95,7 @@ def _replaces(path: tuple[str, ...], base: Any, override: Any) -> bool:
 
 def _is_skipped(path: tuple[str, ...], value: Any, context: Context) -> bool:
     """Whether Docker takes this value of an override file for unset."""
-    if isinstance(value, Section):
+    if isinstance(value, Section) or context.env_syntax.merges_as_compose:
         return False
     if path[0] == "environment":
         return not value and not context.variables.get(path[-1])
@@ -107,7 +107,7 @@ def _is_skipped(path: tuple[str, ...], value: Any, context: Context) -> bool:
 
 
 def merge_service(base: Section, override: Section, context: Context, *, extends: bool = False) -> Section:
-    """Merge two definitions of a service. Between files, as in Docker, empty values override nothing."""
+    """Merge two definitions of a service. With Docker's reading, a later file's empty values are skipped."""
 
     def section(old: Section, new: Section, parent: tuple[str, ...]) -> Section:
         def combine(key: str, first: Any, second: Any) -> Any:
@@ -144,7 +144,8 @@ def _override_service(base: Section, override: Section, context: Context) -> Sec
     tagged = {"env_file", "environment"} & {*override.tags} or getattr(
         override.get("environment"), "tags", None
     )
-    if override.get("env_file") and "environment" in base and not tagged:
+    is_as_docker = not tagged and not context.env_syntax.merges_as_compose
+    if override.get("env_file") and "environment" in base and is_as_docker:
         # In Docker, a later file's env_file wins over an earlier file's environment.
         base = base.clone()
         earlier = base["environment"]

@@ -43,6 +43,7 @@ class Project:
     variables: list[VariableUse] = field(default_factory=list, repr=False)
     env_files: list[EnvFile] = field(default_factory=list, repr=False)
     problems: Problems = field(default_factory=strict, repr=False, compare=False)
+    is_read_as_compose: bool = False
 
     @property
     def name(self) -> str:

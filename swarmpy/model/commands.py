@@ -213,6 +213,18 @@ class RestartService(Command, frozen=True, kw_only=True, tag="restart-service"):
     service: str
 
 
+class ConfirmPassword(Command, frozen=True, kw_only=True, tag="confirm-password"):
+    """POST /swarmpy/v1/services/{id}/confirm-password. `service` is a full ID."""
+
+    service: str
+
+
+class RecordComposeReading(Command, frozen=True, kw_only=True, tag="record-compose-reading"):
+    """Create a stack's `ComposeReading`."""
+
+    stack: str
+
+
 class RunJob(Command, frozen=True, kw_only=True, tag="run-job"):
     """POST /swarmpy/v1/services/{id}/run. `service` is a full ID."""
 
@@ -1028,6 +1040,8 @@ AnyCommand = (
     | UpdateService
     | AutoscaleService
     | RestartService
+    | ConfirmPassword
+    | RecordComposeReading
     | ControlUpdate
     | DecideCanary
     | JudgeUpdate

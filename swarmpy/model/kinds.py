@@ -18,6 +18,7 @@ from swarmpy.model.objects import (
     Build,
     Certificate,
     Checkpoint,
+    ComposeReading,
     Config,
     Follow,
     Image,
@@ -258,6 +259,9 @@ RELEASE_SPEC: Kind[ReleaseSpec] = Kind(
     redacted=("auth",),
     plural="release_specs",
 )
+COMPOSE_READING: Kind[ComposeReading] = Kind(
+    "compose-reading", ComposeReading, lambda item: item.id, plural="compose_readings"
+)
 SNAPSHOT: Kind[Snapshot] = Kind("snapshot", Snapshot, lambda item: item.id)
 PLACEMENT: Kind[SnapshotPlacement] = Kind(
     "snapshot-placement", SnapshotPlacement, lambda item: item.id, plural="snapshot_placements"
@@ -307,6 +311,7 @@ REGISTRY: dict[str, Kind[Any]] = {
         ADDRESS,
         ROUTE_HEALTH,
         PLACEMENT,
+        COMPOSE_READING,
     )
 }
 """By name, in the order in which snapshots store them."""

@@ -21,6 +21,7 @@ from swarmpy.model.objects import (
     Certificate,
     Checkpoint,
     Cluster,
+    ComposeReading,
     Config,
     Follow,
     Image,
@@ -78,6 +79,7 @@ class ClusterState:
     receivers: Table[Receiver] = field(default_factory=Table)
     users: Table[User] = field(default_factory=Table)
     grants: Table[StackGrants] = field(default_factory=Table)
+    compose_readings: Table[ComposeReading] = field(default_factory=Table)
     releases: Table[Release] = field(default_factory=Table)
     release_specs: Table[ReleaseSpec] = field(default_factory=Table)
     snapshots: Table[Snapshot] = field(default_factory=Table)

@@ -45,7 +45,8 @@ def config(routes: dict[str, str], certificates=None, version=1, node=None, **se
         stable, _, rest = tasks.partition("|")
         percent, _, canaries = rest.partition("%")
         canary = CanaryServers(version, int(percent), servers(canaries)) if rest else None
-        return Backend(backend_name("web", route), "web", route, servers(stable), canary)
+        name = backend_name("web", route)
+        return Backend(name, "web", route, servers(stable), canary, hides_dotfiles=not route.dotfiles)
 
     backends = (backend(route, tasks) for label, tasks in routes.items() for route in parse(label))
     return ProxyConfig(Settings(**settings), tuple(backends), certificates, **node or {})

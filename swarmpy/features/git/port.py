@@ -35,6 +35,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     variables: dict[str, str] = {}
     env: EnvSettings = EnvSettings()
     compose_env_files: bool = False
+    has_compose_reading: bool = False
     provided: dict[str, str] = {}
     """swarmpy's own variables. They are interpolated, and are no part of `.env`."""
     withheld: frozenset[tuple[str, str]] = frozenset()
@@ -66,6 +67,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
             variables=values,
             env=env,
             compose_env_files=status.origin_of(state, follow).compose_env_files,
+            has_compose_reading=(follow.parent or follow.id) in state.compose_readings,
             provided={preview_hosts.VARIABLE: follow.host} if follow.parent else {},
             withheld=variables.credentials(settings) if follow.parent else frozenset(),
             commit=commit,

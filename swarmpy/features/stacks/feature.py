@@ -9,9 +9,10 @@ lazy from swarmpy.api.router import Handlers
 lazy from swarmpy.features.images.port import BlobStore
 lazy from swarmpy.features.stacks.agent import FailureLogStore
 lazy from swarmpy.features.stacks.api.handlers import StacksApi
+lazy from swarmpy.features.stacks.api.passwords import PasswordsApi
 lazy from swarmpy.features.stacks.api.releases import ReleasesApi
 lazy from swarmpy.features.stacks.leader import ReleaseDriver
-lazy from swarmpy.features.stacks.plan import shared_networks
+lazy from swarmpy.features.stacks.plan import passwords, reading, shared_networks
 lazy from swarmpy.features.stacks.plan.releases import admission, problems
 lazy from swarmpy.manager.leader_loop import LeaderLoop
 lazy from swarmpy.manager.parts import ManagerContext, ManagerPart
@@ -28,10 +29,11 @@ class Stacks(Feature):
     def rules() -> Rules:
         """Return the commands on releases, and the record of other commands in a stack's history."""
         return Rules(
-            commands=admission.COMMANDS,
-            recorders=(admission.with_record,),
+            commands=(*admission.COMMANDS, *passwords.COMMANDS, *reading.COMMANDS),
+            amendments=(passwords.remember,),
+            recorders=(admission.with_record, reading.end_for_other_clients),
             problems=(problems.release_problems,),
-            risks=(shared_networks.risks,),
+            risks=(shared_networks.risks, passwords.risks),
         )
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
@@ -46,4 +48,4 @@ class Stacks(Feature):
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers for deployments and releases."""
-        return [StacksApi(api, self._blobs), ReleasesApi(api)]
+        return [StacksApi(api, self._blobs), ReleasesApi(api), PasswordsApi(api)]

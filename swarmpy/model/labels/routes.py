@@ -92,6 +92,8 @@ class Route(NamedTuple):
     """The path in the service's containers of the HTML file for the proxy's own 502, 503 and 504."""
     maintenance_page: str = ""
     """The same for `maintenance`, which otherwise shows the `error_page`."""
+    dotfiles: bool = False
+    """Whether tasks get the requests for `.git`, `.env` and `.env.*` directly below `path`."""
 
     @property
     def pages(self) -> tuple[str, ...]:
@@ -347,10 +349,11 @@ _OPTIONS: dict[str, Callable[[str], Any]] = {
     "after": _service_name,
     "error-page": _page,
     "maintenance-page": _page,
+    "dotfiles": _switch,
 }
 OPTIONS = tuple(_OPTIONS)
 REPEATABLE = ("allow", "basic-auth", "deny")
-EDITABLE = ("maintenance", "max-requests", "error-page", "maintenance-page", *RESTRICTIONS)
+EDITABLE = ("maintenance", "max-requests", "error-page", "maintenance-page", "dotfiles", *RESTRICTIONS)
 """The options that, given without any other, change an existing route instead of replacing it."""
 
 

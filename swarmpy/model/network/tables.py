@@ -87,6 +87,8 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """In those tables, replaces `full_routes` if a route has `max-requests` or `deny`."""
     pages: tuple[tuple[str, bytes], ...] = ()
     """The path and content of each page that the routes name."""
+    hides_dotfiles: bool = False
+    """See `Service.hides_dotfiles`."""
 
 
 class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):

@@ -45,6 +45,7 @@ from swarmpy.model.objects.nodes import (
 )
 from swarmpy.model.objects.notifications import Alert, Notification, NotificationLevel, Receiver
 from swarmpy.model.objects.releases import (
+    ComposeReading,
     Override,
     PassedProbe,
     Release,
@@ -71,6 +72,7 @@ from swarmpy.model.objects.services import (
     CanaryAction,
     CanaryDecision,
     DependencyHold,
+    InitialPasswords,
     JobRun,
     JobRuns,
     RebalanceMove,
@@ -159,6 +161,7 @@ __all__ = [
     "Checkpoint",
     "CheckpointPhase",
     "Cluster",
+    "ComposeReading",
     "Config",
     "Credential",
     "DependencyHold",
@@ -172,6 +175,7 @@ __all__ = [
     "HistoryPurge",
     "Image",
     "ImageVolume",
+    "InitialPasswords",
     "InternalCA",
     "JobRun",
     "JobRuns",
@@ -262,6 +266,7 @@ AnyObject = (
     | Certificate
     | User
     | StackGrants
+    | ComposeReading
     | Receiver
     | Release
     | ReleaseSpec

@@ -162,3 +162,10 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
         """How it has made its stack's routes fail, or ""."""
         check = self.route_check
         return check.reason if check is not None and check.state == "failed" else ""
+
+
+class ComposeReading(Object, frozen=True, kw_only=True, tag="compose-reading"):
+    """Marks a stack whose env files and overrides are read as Compose reads them. `id` is its name.
+
+    It outlasts `stack rm`, like the volumes, whose data may depend on a value.
+    """

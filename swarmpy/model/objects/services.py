@@ -220,6 +220,15 @@ class SharedVolume(StrictStruct, frozen=True, gc=False):
     reason: SharingReason
 
 
+class InitialPasswords(StrictStruct, frozen=True, kw_only=True):
+    """The passwords that a database's data was created with, or last confirmed to have."""
+
+    sources: tuple[str, ...]
+    """The volumes and bind sources with that data."""
+    digests: dict[str, str]
+    """By variable, a hash of its value."""
+
+
 class Service(Object, frozen=True, kw_only=True, tag="service"):
     """A service.
 
@@ -256,6 +265,10 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     traffic_check: TrafficCheck | None = None
     halted_by: str = ""
     """The ID of the release for which its tasks stay stopped; see plan/volume_lifecycle/halts.py."""
+    hides_dotfiles: bool = False
+    """Whether the default of its routes' `dotfiles` applies. One from before 0.9.0 gets it when updated."""
+    initial_passwords: InitialPasswords | None = None
+    """Set when a database's password variable changes, until a user confirms that."""
 
     @property
     def view(self) -> ServiceSpec:

@@ -146,7 +146,9 @@ def check_rolled_back(state: ClusterState, user: User, stack: str, name: str) ->
         check_data(state, user, name)
 
 
-def _own_follow(state: ClusterState, user: User, command: c.ChangeVariables | c.RequestPoll) -> None:
+def _own_follow(
+    state: ClusterState, user: User, command: c.ChangeVariables | c.RequestPoll | c.RecordComposeReading
+) -> None:
     """Check the stack or preview. What follows is deployed by the stack's own user, within its grants."""
     if command.stack not in with_previews(state, user):
         specs.check_stack(user, command.stack, f"stack {command.stack}")

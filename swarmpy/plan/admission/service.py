@@ -41,6 +41,7 @@ from swarmpy.plan.canary import obstacles, staging
 from swarmpy.plan.canary.status import ROLLED_BACK
 from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.dependencies import holds
+from swarmpy.plan.levels import gate_is_open, require_gate
 from swarmpy.plan.lookup import references
 from swarmpy.plan.lookup.needs import affects_routes
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
@@ -78,6 +79,7 @@ def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
         created_at=now,
         last_execution=0 if MODES[spec.mode.api_name].rolling else now,
         ports=ports.resolve(state, command.id, spec.ports, ()),
+        hides_dotfiles=_hides_dotfiles(state, spec),
     )
     if cron.is_scheduled(None, service):
         service = cron.apply_spec(now, state, None, service)
@@ -115,12 +117,20 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
     if not command.skip_canary:  # a stack's rollback returns to a count that was admitted before
         single_writer.check(state, service, updated)
     stored = _store_update(now, state, service, updated, skip_canary=command.skip_canary)
-    stored = replace(stored, shared_volumes=updated.shared_volumes)
+    hides_dotfiles = _hides_dotfiles(state, updated.view) or service.hides_dotfiles
+    stored = replace(stored, shared_volumes=updated.shared_volumes, hides_dotfiles=hides_dotfiles)
     if service.active_canary and stored.canary and stored.canary.state == "promoted":
         warnings += (f"the canary of service {service.name} is promoted, because its label was removed",)
     return [Put(stored, "service update")], Result(
         id=service.id, warnings=warnings + service_warnings(state, service, updated)
     )
+
+
+def _hides_dotfiles(state: ClusterState, spec: ServiceSpec) -> bool:
+    """Return `Service.hides_dotfiles` for a spec that is stored now. Raises FailedPrecondition."""
+    if any(route.dotfiles for route in spec.routes):
+        require_gate(state, "routes with the option dotfiles")
+    return bool(spec.routes) and gate_is_open(state)
 
 
 def _store_update(now: int, state: ClusterState, old: Service, new: Service, *, skip_canary: bool) -> Service:

@@ -36,7 +36,8 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
     for key, own in routes.items():
         entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
         pages = tuple(pages_of(state, state.services[key].view).items())
-        entries[key] = replace(with_labels(entry, tuple(own)), pages=pages)
+        entry = with_labels(entry, tuple(own))
+        entries[key] = replace(entry, pages=pages, hides_dotfiles=state.services[key].hides_dotfiles)
     draining = (one.id for one in state.nodes if is_draining(one))
     return replace(
         table,

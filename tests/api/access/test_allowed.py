@@ -89,6 +89,7 @@ ROUTES = {
         "POST /swarmpy/v1/configs/{id}/revisions",
         "POST /swarmpy/v1/secrets/{id}/revisions",
         "POST /swarmpy/v1/services/{id}/abort",
+        "POST /swarmpy/v1/services/{id}/confirm-password",
         "POST /swarmpy/v1/services/{id}/pause",
         "POST /swarmpy/v1/services/{id}/promote",
         "POST /swarmpy/v1/services/{id}/restart",
@@ -178,6 +179,7 @@ DEPLOYER_COMMANDS = {
         "run-job",
         "create-one-off",
         "advance-one-off",
+        "confirm-password",
     },
     Permission.OWN_SERVICES: {"control-update"},
     Permission.NEW_NETWORK: {"create-network"},
@@ -197,7 +199,7 @@ DEPLOYER_COMMANDS = {
     },
     Permission.OWN_IMAGE_NAME: {"record-image", "record-platforms", "untag-image"},
     Permission.OWN_STACK: {"start-release"},
-    Permission.OWN_FOLLOW: {"change-variables", "request-poll"},
+    Permission.OWN_FOLLOW: {"change-variables", "record-compose-reading", "request-poll"},
 }
 """A viewer may send none."""
 

@@ -94,6 +94,7 @@ write service scale app=2
 write service update --no-resolve-image --image app:2 app
 write service rollback app
 write service restart app
+write service confirm-password app
 write secret update key other
 write config update settings other
 setup service update --no-resolve-image --canary 25% --image app:3 --detach app

@@ -51,7 +51,6 @@ class Case:
     hosts: tuple[str, ...] = ()
     when_followed: dict[str, str] = field(default_factory=dict)
     """The facts, by `SERVICE PATH` or `SERVICE $VARIABLE`, that differ from Compose's on purpose."""
-    by_hand: dict[str, str] = field(default_factory=dict)
     in_preview: dict[str, str] = field(default_factory=dict)
 
 
@@ -136,7 +135,6 @@ services:
     links={"conf/current": "deep/hook.sh"},
     hosts=("shop.test", "api.shop.test"),
     when_followed={"api $SECRET_KEY": "the-real-one", "web /app/site": "read-only"},
-    by_hand={"api $TITLE": '"My shop"'},  # as in `docker stack deploy`
     in_preview={"web $API": "http://next--api.paths.test/v1"},
 )
 
@@ -206,7 +204,7 @@ def test_every_way_to_deploy_gives_the_same_containers(site, case, tmp_path, sub
     with subtests.test("stack deploy"):
         file = developers_copy(site, case, tmp_path / "hand")
         site.run("stack", "deploy", "--build", "-c", file, *env_file, "hand")
-        assert facts(site, case, "hand_") == expected | case.by_hand
+        assert facts(site, case, "hand_") == expected
     site.run("stack", "rm", "hand")
 
     with subtests.test("stack follow"):

@@ -127,7 +127,9 @@ def _load_files(options: LoadOptions, env_files: StoredEnvFiles, problems: Probl
             commit=options.commit,
             overlay=env_files,
             env_syntax=EnvSyntax(
-                options.compose_env_files, lambda: map(environment_of, options.deployed.values())
+                is_compose=options.compose_env_files or options.has_compose_reading,
+                running=lambda: map(environment_of, options.deployed.values()),
+                merges_as_compose=options.has_compose_reading,
             ),
             problems=problems,
         )

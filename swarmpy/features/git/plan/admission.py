@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from swarmpy.features.git.plan import preview_grants, previews, settings, status, stored_routes, variables
+from swarmpy.features.stacks.plan import reading
 from swarmpy.features.stacks.plan.releases import execution, overrides
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.users.plan.admission import check_stack_name
@@ -64,8 +65,9 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
     user = _deployer(state, old.id)
     new = replace(old, repository=command.repository, settings=command.settings, user_id=user.id, error="")
     new = replace(new, branch=command.settings.branch, changed_at=now, requested_at=now)
-    if not old.branch and _has_never_run(state, old.id):
+    if not old.branch and reading.is_new(state, old.id):
         new = replace(new, compose_env_files=True)
+        ledger.apply(reading.for_first_commit(state, old.id))
     if command.redeploy:
         new = replace(new, redeploy=True)
         _supersede(ledger, old.id)
@@ -84,11 +86,6 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
         elif old_routes != command.settings.routes:
             ledger.apply([Put(replace(preview, redeploy=True), "routes changed")])
     return ledger.changes, c.Result(id=old.id)
-
-
-def _has_never_run(state: ClusterState, stack: str) -> bool:
-    has_volumes = any(volume.name.startswith(f"{stack}_") for volume in state.volumes)
-    return not has_volumes and not owned(state, SERVICE, stack)
 
 
 def _change_variables(now: int, state: ClusterState, command: c.ChangeVariables) -> Admitted:

@@ -43,6 +43,7 @@ def proxy_config(
             canary,
             error_page=pages.get(route.error_page, b""),
             maintenance_page=pages.get(route.maintenance_page or route.error_page, b""),
+            hides_dotfiles=service.hides_dotfiles and not route.dotfiles,
         )
         return _with_versions(plain, versioned.get(service.id, []), lost_peers)
 

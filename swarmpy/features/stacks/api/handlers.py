@@ -25,7 +25,7 @@ from swarmpy.features.stacks.plan import ports, shared_networks
 from swarmpy.features.stacks.plan.deploy.model import optional_key_ids, render_step
 from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files, with_layer_databases
 from swarmpy.model.bundles import is_plain_path
-from swarmpy.model.commands import CreateNetwork
+from swarmpy.model.commands import CreateNetwork, RecordComposeReading
 from swarmpy.model.objects import Release, User
 from swarmpy.model.specs import (
     NetworkSpec,
@@ -81,6 +81,8 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     """`KIND/NAME` to `FILE:LINE`, for an error that lists several objects."""
     builds: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_BUILDS)] = ()
     """The names of the images that the client has yet to build and push."""
+    read_as_compose: bool = False
+    """Whether the client has read the files as Compose does, which later deployments must then do too."""
 
 
 class StacksApi:
@@ -124,7 +126,9 @@ class StacksApi:
                 copy_ahead(control.open_stream, state, stack.name)
             )
             self._copying[stack.name].add_done_callback(lambda _: self._copying.pop(stack.name))
-        return render.json_response({})
+        views = (service_view(text) for text, _ in stack.services)
+        exposed = [view.name for view in views if view.ports and not state.service_named(view.name)]
+        return render.json_response({"newly_exposed": exposed})
 
     async def _read_stack(self, request: web.Request, params: _DeployBody) -> stacks.Stack:
         stack = _stack(request.match_info["name"], params)
@@ -169,10 +173,18 @@ class StacksApi:
             else:
                 changes = sum(step.command is not None or step.kind == "directory" for step in steps)
                 await audit(request, stack=stack.name, changes=changes)
+                await self._record_reading(stack.name, params)
                 number = await shielded(self._apply(state, stack.name, params, steps, applied))
+                await self._record_reading(stack.name, params)  # services created outside a release end it
         except stacks.StackError as error:
             return error_response(error, applied)
         return steps_response(steps, release=number, optional=True)
+
+    async def _record_reading(self, name: str, params: _DeployBody) -> None:
+        if not params.read_as_compose:
+            return
+        if name not in (await self._context.control().read_state()).compose_readings:
+            await self._context.submit(RecordComposeReading(stack=name))
 
     async def _apply(
         self,

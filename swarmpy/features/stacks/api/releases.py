@@ -17,6 +17,7 @@ from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.router import Route, Target
 from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply_as_release
 from swarmpy.features.stacks.api.handlers import error_response, steps_response
+from swarmpy.features.stacks.plan import reading
 from swarmpy.features.stacks.plan.deploy import Difference, StackError, Step
 from swarmpy.features.stacks.plan.deploy.diff import differences
 from swarmpy.features.stacks.plan.releases import progress, rollback, route_verdict
@@ -101,6 +102,7 @@ class ReleasesApi:
         deployment = history.last_deployment(state, stack)
         recorded = {
             "variables": history.variables_in_use(state, stack),
+            "reading": reading.of_stack(await self._context.unfiltered_control().read_state(), stack),
             "warnings": deployment.warnings if deployment else (),
         }
         return render.json_response(reply | recorded)

@@ -1,11 +1,9 @@
 """`swarmpy stack deploy` and `stack config`: load Compose files, pin images, and send the whole stack."""
 
-import os
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from functools import cache
 from typing import Any
 
 from swarmpy import compose
@@ -22,9 +20,7 @@ from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
-from swarmpy.compose.context import EnvSyntax
 from swarmpy.compose.problems import Problems
-from swarmpy.compose.variables import environment_of
 from swarmpy.features.routes.cli import urls
 from swarmpy.features.stacks.cli import (
     built_images,
@@ -32,6 +28,7 @@ from swarmpy.features.stacks.cli import (
     external,
     followed,
     git,
+    loading,
     private_files,
     releases,
     report,
@@ -63,32 +60,10 @@ def _all_problems() -> Iterator[Problems]:
         raise CommandError("\n".join(problems.errors))
 
 
-def _load_project(
-    parsed: ParsedArgs, problems: Problems, name: str = "", env_syntax: EnvSyntax | None = None
-) -> compose.Project:
-    files = parsed.get_list("compose-file")
-    directory = os.path.dirname(os.path.abspath(files[0])) if files else "."
-    return compose.load(
-        files,
-        environ=os.environ,
-        env_files=parsed.get_list("env-file"),
-        profiles=parsed.get_list("profile"),
-        interpolate=not parsed.get_bool("skip-interpolation"),
-        name=name,
-        problems=problems,
-        commit=git.head(directory),
-        env_syntax=env_syntax,
-    )
-
-
-def _running_variables(client: Client, name: str) -> list[dict[str, str]]:
-    return [environment_of(item["Spec"]) for item in list_stack_objects(client, name, "/services")]
-
-
 def config(parsed: ParsedArgs) -> int:
     """Print the merged files. Needs no daemon."""
     with _all_problems() as problems:
-        project = _load_project(parsed, problems)
+        project = loading.Files(parsed).load(problems)
     for warning in project.warnings:
         warn(f"Warning: {warning}")
     sys.stdout.buffer.write(project.dump().encode())  # YAML is UTF-8 in every locale
@@ -103,13 +78,7 @@ def deploy(parsed: ParsedArgs) -> int:
     if resolve not in ("always", "changed", "never"):
         raise CommandError(f"invalid value {resolve!r} for --resolve-image: use always, changed or never")
     client = Client(parsed.host, timeout=RECREATE_TIMEOUT if parsed.get_bool("recreate") else DEPLOY_TIMEOUT)
-    with _all_problems() as problems:
-        env_syntax = EnvSyntax(running=cache(lambda: _running_variables(client, name)))
-        project = _load_project(parsed, problems, name, env_syntax)
-        if is_deployer := deployer.builds_as_deployer(client, project):
-            deployer.name_images(client, project, name, builds=parsed.get_bool("build"))
-        stack = compose.convert(project, name)
-    record = _read_record(client, name, stack)
+    project, stack, record, is_deployer = _load(client, name, parsed)
     shows_all = parsed.get_bool("all-warnings") or parsed.get_bool("plan")
     with WarningLog(() if shows_all else record["warnings"]) as log:
         unset = variables.missing(client, project, stack, record["variables"], parsed)
@@ -117,7 +86,9 @@ def deploy(parsed: ParsedArgs) -> int:
             log.add(warning)
         variables.check(unset, plan=parsed.get_bool("plan"))
         if parsed.get_bool("build") and (is_deployer or not parsed.get_bool("plan")):
-            deployer.check(client, project, name, stack)
+            exposed = deployer.check(client, project, name, stack)
+            if not parsed.get_bool("plan"):
+                private_files.check(project, name, exposed)
         if branch := followed.by_stack(client).get(name, {}).get("branch"):
             log.add(
                 f"stack {name} follows {escape_control(branch)}, whose next commit replaces this deployment"
@@ -148,15 +119,29 @@ def _describe_unchecked(images: list[str]) -> str:
     )
 
 
-def _read_record(client: Client, name: str, stack: compose.Stack) -> dict[str, Any]:
-    """Return the stack's history. If that fails, print the file's warnings before the error."""
+def _load(
+    client: Client, name: str, parsed: ParsedArgs
+) -> tuple[compose.Project, compose.Stack, dict[str, Any], bool]:
+    """Return the project, its specs, the stack's history, and whether the user builds as a deployer.
+
+    If the history cannot be read, the files' errors and warnings still come first.
+    """
+    files = loading.Files(parsed, name)
     try:
         check_may_change(client, [name])
-        return releases.read_history(client, name)
+        record = releases.read_history(client, name)
     except CommandError:
+        with _all_problems() as problems:
+            stack = compose.convert(files.load(problems), name)
         for warning in stack.warnings:
             warn(f"Warning: {warning}")
         raise
+    with _all_problems() as problems:
+        project = files.load(problems, files.syntax_for(client, record.get("reading", "")))
+        if is_deployer := deployer.builds_as_deployer(client, project):
+            deployer.name_images(client, project, name, builds=parsed.get_bool("build"))
+        stack = compose.convert(project, name)
+    return project, stack, record, is_deployer
 
 
 def _submit(
@@ -319,6 +304,7 @@ def _request(
         "Recreate": parsed.get_bool("recreate"),
         "Atomic": parsed.get_bool("atomic"),
         "Message": parsed.get_str("message"),
+        "ReadAsCompose": project.is_read_as_compose,
         **_origin(project, parsed),
     }
 

@@ -38,12 +38,16 @@ def name_images(client: Client, project: compose.Project, stack: str, *, builds:
     image_names.use_own_names(project.model, stack, is_wanted)
 
 
-def check(client: Client, project: compose.Project, name: str, stack: compose.Stack) -> None:
-    """Before a build, raise CommandError for all that the stack lacks. The daemon prepares the release."""
+def check(client: Client, project: compose.Project, name: str, stack: compose.Stack) -> list[str]:
+    """Before a build, raise CommandError for all that the stack lacks. The daemon prepares the release.
+
+    Return the names of the new services that are going to publish a port.
+    """
     request = describe_stack(project, name, stack) | {"Builds": sorted(built_images.buildable(project, name))}
     try:
-        client.call("POST", f"/swarmpy/v1/stacks/{name}/check", request)
+        reply = client.call("POST", f"/swarmpy/v1/stacks/{name}/check", request)
     except ApiError as error:
         if "kind" not in error.details:
             raise
         raise CommandError(f"{report.describe_error(stack, error)}\nNothing was changed.") from None
+    return list(reply.get("newly_exposed", ()))

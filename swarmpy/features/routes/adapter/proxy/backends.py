@@ -171,11 +171,28 @@ def _restrictions(backend: Backend, settings: Settings, directory: str, *, has_t
         yield " http-request sc-inc-gpc0(2)"  # so a refused request does not count
     if route.basic_auth:
         yield f" http-request auth realm {word(route.host)} unless {{ http_auth({name}) }}"
+    if backend.hides_dotfiles:
+        yield _hide_dotfiles(route)
     if route.maintenance:
         maintenance = page(503, "Down for maintenance", "Please try again in a few minutes.")
         if backend.maintenance_page:
             maintenance = own_page(503, backend.maintenance_page, directory)
         yield f"{maintenance} hdr Retry-After 120 {NO_STORE}"
+
+
+def _path_pattern(path: str) -> str:
+    return re.sub(r"[.+]", r"[\g<0>]", word(path))
+
+
+def _hide_dotfiles(route: Route) -> str:
+    """Return the rule that answers 404 for `.git` and `.env` directly below the route's path.
+
+    `txn.path` is normalized, but some servers also ignore case, or take a backslash for a slash.
+    """
+    prefix = _path_pattern(route.path).rstrip("/")
+    pattern = rf"^{prefix}(.*[/\\][.][.]?)?[/\\]+[.](git|env)([^a-z0-9_-]|$)"
+    not_found = page(404, "Not found", "There is nothing at this address.")
+    return f"{not_found} if {{ var(txn.path) -i -m reg '{pattern}' }}"
 
 
 def _redirects(route: Route, settings: Settings) -> Iterator[str]:
@@ -198,8 +215,7 @@ def _rewrites(backend: Backend) -> Iterator[str]:
             f""" http-request redirect code 307 location "{path}/%[pathq,regsub('^[^?]*',)]\""""
             f" if METH_GET {{ path -m str {path} }} {{ req.fhdr(accept) -m sub -i text/html }}"
         )
-        prefix = re.sub(r"[.+]", r"[\g<0>]", path)
-        yield f" http-request replace-path '^{prefix}/*(.*)' '/\\1'"
+        yield f" http-request replace-path '^{_path_pattern(path)}/*(.*)' '/\\1'"
         yield f" http-request set-header X-Forwarded-Prefix {path}"
     if route.sticky:  # the value is a hash of the task's address, so it is the same on every node
         secure = " secure" if _https_only(route) else ""

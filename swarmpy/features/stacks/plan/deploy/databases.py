@@ -21,14 +21,17 @@ def warnings(old: ServiceSpec | None, new: ServiceSpec) -> Iterator[str]:
                 f"publishing port {port.target_port} opens {database} to anyone who can reach a node: "
                 "remove it from `ports` unless you mean that. Services reach each other by name"
             )
-    if old is None or not _data(container) & _data(old.task_template.container):
+    if old is None or not data_sources(container) & data_sources(old.task_template.container):
         return
     before = _initial_settings(old.task_template.container)
     if changed := [name for name, value in _initial_settings(container).items() if before.get(name) != value]:
-        yield (
+        text = (
             f"the change of {', '.join(changed)} has no effect on its existing database, because the image "
             "reads that only to create one: make the same change in the database itself"
         )
+        if any("PASSWORD" in name for name in changed):
+            text += f", and then run 'swarmpy service confirm-password {new.name}'"
+        yield text
 
 
 def restart_notes(spec: ServiceSpec, step: Step) -> Iterator[str]:
@@ -37,7 +40,7 @@ def restart_notes(spec: ServiceSpec, step: Step) -> Iterator[str]:
     product = databases.of_image(repository_of(container.image))
     paths = [item.path for item in step.differences if item.path.startswith(_VARIABLE)]
     names = [path.removeprefix(_VARIABLE).removesuffix("]") for path in paths]
-    if spec.is_job or not (step.restarts and names and (product or _data(container))):
+    if spec.is_job or not (step.restarts and names and (product or data_sources(container))):
         return
     yield (
         f"{product or 'the database'} restarts for the change of {', '.join(names)}, and its clients fail "
@@ -46,18 +49,18 @@ def restart_notes(spec: ServiceSpec, step: Step) -> Iterator[str]:
     )
 
 
-def _data(container: ContainerSpec) -> set[str]:
+def data_sources(container: ContainerSpec) -> set[str]:
     """Return the sources of the mounts that hold a database. A client with the same variables has none."""
     directories = list(databases.DATA_DIRECTORIES)
     directories += (entry.removeprefix("PGDATA=") for entry in container.env if entry.startswith("PGDATA="))
     return {
         mount.source
         for mount in container.mounts
-        if mount.type != "tmpfs" and any(_holds(mount.target, path) for path in directories)
+        if mount.type != "tmpfs" and any(holds_data(mount.target, path) for path in directories)
     }
 
 
-def _holds(target: str, directory: str) -> bool:
+def holds_data(target: str, directory: str) -> bool:
     """Return whether a mount at `target` holds data of the database's `directory`.
 
     PGDATA is often a folder of its mount.
