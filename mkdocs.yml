@@ -92,6 +92,7 @@ nav:
           - docs/reference/api.md
       - Applications:
           - docs/reference/deployments.md
+          - docs/reference/settings.md
           - docs/reference/builds.md
           - docs/reference/volumes.md
           - docs/reference/snapshots.md

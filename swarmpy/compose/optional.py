@@ -17,7 +17,6 @@ from swarmpy.compose.scope import Scope, omit_empty
 from swarmpy.compose.service import PREDEFINED_NETWORKS, service_networks
 from swarmpy.model import platforms
 from swarmpy.model.compose_terms import SHARED_NETWORK, UNSUPPORTED_KEYS
-from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels.routes import NOT_HTTP
 from swarmpy.model.limits import MAX_ALIASES
 
@@ -51,7 +50,7 @@ def convert(project: Project, scope: Scope, specs: dict[str, Json], warnings: li
             **inherited[name],
             Unsupported=_unsupported(service),
             MayComplete=not service.get("restart") and not service.get("deploy"),
-            RoutePort=ROUTES_LABEL in spec["Labels"] and _only_port(service),
+            RoutePort=_only_port(service),
         )
     return result
 

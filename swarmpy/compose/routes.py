@@ -1,6 +1,6 @@
 """`x-routes`: reading it, and converting it to the service label."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Any
 
 from swarmpy.compose import readers
@@ -62,8 +62,16 @@ def label(service: Section) -> dict[str, str]:
         return {}
     where = service.at(KEY)
     deploy = service.get("deploy", {})
-    found = (*routes.routes_of(deploy.get("labels", {})), *(_parse(one, where, KEY) for one in entries))
-    text = routes.format_routes({one.address: one for one in found}.values())
+    found = {one.address: one for one in routes.routes_of(deploy.get("labels", {}))}
+    lifts = routes.lifts_of(deploy.get("labels", {}))
+    for entry in entries:
+        parsed = _parse(entry, where, KEY)
+        pairs = routes.split_options(entry) if isinstance(entry, str) else list(_option_pairs(entry))
+        found[parsed.address] = parsed
+        lifts[parsed.address] = [
+            key for key in routes.PROTECTIONS if (key, routes.RESTRICTIONS[key]) in pairs
+        ]
+    text = routes.format_routes(found.values(), lifts)
     try:
         routes.parse(text)
     except ValueError as error:
@@ -78,14 +86,17 @@ def of_service(service: Section) -> tuple[routes.Route, ...]:
     return routes.routes_of(label(service) or service.get("deploy", {}).get("labels", {}))
 
 
-def copies(services: Section) -> Iterator[ComposeError]:
-    """Yield an error for each `x-routes` that several services have from the same line of a file."""
+def copies(services: Section, routed: Collection[str] = ()) -> Iterator[ComposeError]:
+    """Yield an error for each `x-routes` that several services have from the same line of a file.
+
+    A flag's route for one of the `routed` services replaces all those copies.
+    """
     holders: dict[tuple[str, tuple[routes.Route, ...]], list[str]] = {}
     for name, service in services.items():
         if service.get(KEY):
             holders.setdefault((service.at(KEY), of_service(service)), []).append(name)
     for (where, _), names in holders.items():
-        if len({services[name].where for name in names}) > 1:
+        if len({services[name].where for name in names}) > 1 and not set(names) & set(routed):
             yield ComposeError(
                 where,
                 f"a YAML anchor or `extends` copies this {KEY} to several services ({', '.join(names)}), but "

@@ -2,7 +2,7 @@
 
 import base64
 import os
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -38,8 +38,11 @@ class Stack:
     """Whether the stack's name was substituted for COMPOSE_PROJECT_NAME."""
 
 
-def convert(project: Project, namespace: str) -> Stack:
-    """Build the specs of the stack `namespace`. Reads the files of secrets and configs."""
+def convert(project: Project, namespace: str, routed: Collection[str] = ()) -> Stack:
+    """Build the specs of the stack `namespace`. Reads the files of secrets and configs.
+
+    `routed` has the keys of the services that get their routes from `--route`.
+    """
     if project.unresolved:
         raise ComposeError(project.unresolved[0], "this value has a variable; load with interpolation")
     scope = Scope(project.model, namespace)
@@ -47,12 +50,13 @@ def convert(project: Project, namespace: str) -> Stack:
     networks: dict[str, Section] = {}
     for name, service in project.model["services"].items():
         spec = _add_service(name, service, scope, stack)
+        _drop_implied_update(spec, service, is_routed=name in routed)
         on_host = not service.get("networks") and spec["TaskTemplate"]["Networks"] == [{"Target": "host"}]
         if on_host or service.get("network_mode") == "none":
             continue
         for key, attachment in service_networks(service).items():
             networks.setdefault(key, scope.definition("networks", key, attachment.where))
-    for copied in routes.copies(project.model["services"]):
+    for copied in routes.copies(project.model["services"], routed):
         project.problems.add(copied)
     specs = dict(zip(project.model["services"], stack.services, strict=True))
     stack.optional = optional.convert(project, scope, specs, stack.warnings)
@@ -86,6 +90,12 @@ def convert(project: Project, namespace: str) -> Stack:
     stack.services.sort(key=lambda spec: spec["Name"])
     stack.warnings += _external_warnings(project.model)
     return stack
+
+
+def _drop_implied_update(spec: dict[str, Any], service: Section, *, is_routed: bool) -> None:
+    """The update settings that `restart: "no"` implies are not meant for a server."""
+    if is_routed and "update_config" not in service.get("deploy", {}):
+        spec.pop("UpdateConfig", None)
 
 
 def _add_service(name: str, service: Section, scope: Scope, stack: Stack) -> dict[str, Any]:

@@ -27,7 +27,6 @@ from swarmpy.model.objects import (
     InternalCA,
     NodeDescription,
     Notification,
-    Override,
     RebalanceStatus,
     Receiver,
     Release,
@@ -38,6 +37,7 @@ from swarmpy.model.objects import (
     RouteHealth,
     Snapshot,
     SnapshotSettings,
+    StackSettings,
     Task,
     TaskStatus,
     TrafficCheck,
@@ -774,6 +774,8 @@ class FollowStack(Command, frozen=True, kw_only=True, tag="follow-stack"):
     """Whether the newest commit is deployed even if it has been tried."""
     repeat_running: bool = False
     """Whether the commit that runs is deployed again, with the new settings."""
+    stack_settings: StackSettings | None = None
+    """The stack's settings after `--route` and `--route-rm`."""
 
 
 class ChangeVariables(Command, frozen=True, kw_only=True, tag="change-variables"):
@@ -835,8 +837,6 @@ class UpdateBuild(Command, frozen=True, kw_only=True, tag="update-build"):
     digests: dict[str, str] = {}
     outcome: Literal["", "deployed", "failed", "expired"] = ""
     release: Release | None = None
-    overrides: tuple[Override, ...] = ()
-    """The stack's overrides when `release` was planned. It is refused if they have changed since."""
     has_closed_ports: bool = False
     """Whether one of the commit's ports was left out."""
 

@@ -35,6 +35,7 @@ from swarmpy.model.objects import (
     Snapshot,
     SnapshotPlacement,
     StackGrants,
+    StackSettings,
     StandaloneContainer,
     Task,
     User,
@@ -240,6 +241,13 @@ USER: Kind[User] = Kind(
     redacted=("credentials",),
 )
 GRANTS: Kind[StackGrants] = Kind("grant", StackGrants, lambda item: item.id)
+STACK_SETTINGS: Kind[StackSettings] = Kind(
+    "stack-setting",
+    StackSettings,
+    lambda item: item.id,
+    redacted=("routes", "protections", "declared"),
+    plural="stack_settings",
+)
 RELEASE: Kind[Release] = Kind(
     "release",
     Release,
@@ -249,7 +257,7 @@ RELEASE: Kind[Release] = Kind(
         "running": lambda item: ("",) if item.state == "running" else (),
         "judged": lambda item: ("",) if item.awaits_verdict else (),
     },
-    redacted=("steps",),
+    redacted=("steps", "settings"),
 )
 RELEASE_SPEC: Kind[ReleaseSpec] = Kind(
     "release-spec",
@@ -312,6 +320,7 @@ REGISTRY: dict[str, Kind[Any]] = {
         ROUTE_HEALTH,
         PLACEMENT,
         COMPOSE_READING,
+        STACK_SETTINGS,
     )
 }
 """By name, in the order in which snapshots store them."""

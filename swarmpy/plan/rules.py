@@ -15,6 +15,8 @@ from swarmpy.plan.problem_types import Problem, Source
 from swarmpy.state.cluster_state import ClusterState
 
 Recorder = Callable[[int, ClusterState, AnyCommand, Admitted, Caller | None], Admitted]
+Wrapper = Callable[[int, ClusterState, Callable[[AnyCommand], Admitted], AnyCommand], Admitted]
+"""Takes the cluster time (ns), the state, the function that admits a command, and the command."""
 Amendment = Callable[[int, ClusterState, AnyCommand, Admitted], Admitted]
 """Takes the cluster time (ns), the state before a command, the command and its outcome so far."""
 Notes = Callable[[int, ClusterState, Service], Iterable[str]]
@@ -64,6 +66,8 @@ class Rules:
     """Functions that explain a reference that names no service, task or node, or return None."""
     gauges: tuple[Callable[[int, ClusterState], Iterable[Gauge]], ...] = ()
     """The metrics that the leader adds, given the wall time (ns)."""
+    wrappers: tuple[Wrapper, ...] = ()
+    """Admit a command that is no step of another, and may change it first."""
     recorders: tuple[Recorder, ...] = ()
     """Extend the outcome of a command that is no step of another, knowing who sent it."""
     problems: tuple[Source, ...] = ()

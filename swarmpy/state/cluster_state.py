@@ -38,6 +38,7 @@ from swarmpy.model.objects import (
     Snapshot,
     SnapshotPlacement,
     StackGrants,
+    StackSettings,
     StandaloneContainer,
     Task,
     User,
@@ -92,6 +93,7 @@ class ClusterState:
     route_health: Table[RouteHealth] = field(default_factory=Table)
     checkpoints: Table[Checkpoint] = field(default_factory=Table)
     bind_sources: Table[BindSource] = field(default_factory=Table)
+    stack_settings: Table[StackSettings] = field(default_factory=Table)
     requests: RequestCache = field(default_factory=RequestCache)
     indexes: Mapping[IndexName, Index[Any]] = field(default_factory=lambda: dict.fromkeys(_INDEXES, _EMPTY))
 

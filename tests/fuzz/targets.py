@@ -68,7 +68,7 @@ from swarmpy.compose import (
 from swarmpy.compose.context import Context
 from swarmpy.features.addresses.adapter.vrrp import packets as survey_packets
 from swarmpy.features.addresses.plan import public_addresses
-from swarmpy.features.git.plan import classic, dockerfile, path_volumes, stored_routes
+from swarmpy.features.git.plan import classic, dockerfile, path_volumes
 from swarmpy.features.git.plan import settings as git_settings
 from swarmpy.features.history.adapter import chunks as log_chunks
 from swarmpy.features.history.adapter import json_file
@@ -91,6 +91,7 @@ from swarmpy.features.routes.adapter.proxy import sessions as proxy_sessions
 from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.features.snapshots.adapter.restic import keys, rclone
 from swarmpy.features.snapshots.streams.cluster import unpack_blobs
+from swarmpy.features.stacks.plan.settings import changes as settings_changes
 from swarmpy.features.users.cli.table import parse_lifetime
 from swarmpy.features.wireguard.adapter import userspace as wireguard_go
 from swarmpy.gotemplate.errors import TemplateError
@@ -132,7 +133,7 @@ from swarmpy.model.labels import cron as schedule
 from swarmpy.model.labels import history as history_labels
 from swarmpy.model.labels.volumes import FROM_LABEL, parse_leave, parse_lenders
 from swarmpy.model.network import tunnels
-from swarmpy.model.objects import Blob, Cluster, Image, Repository
+from swarmpy.model.objects import Blob, Cluster, Image, Repository, StackSettings
 from swarmpy.model.route_probes import GRPC_HEALTH_PATH, Probe
 from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig
 from swarmpy.model.snapshots import Part
@@ -1690,15 +1691,16 @@ def followed_dockerfiles(text: str) -> None:
 @target(
     _joined("web=", "api", "=", "a.test", "*", "/b", ",port=80", ",tls=off", ",allow=all", ",deny=::1", ";")
 )
-def followed_routes(text: str) -> None:
+def route_flags(text: str) -> None:
     with suppress(ClusterError):
-        stored_routes.changed({"web": "a.test"}, [], [text])
+        settings_changes.address_to_remove(text)
     try:
-        stored = stored_routes.changed({}, [text], [])
+        service, texts = settings_changes.parse(text)
+        settings = settings_changes.with_routes(StackSettings(id="s"), ((service, one) for one in texts))
     except ClusterError:
         return
-    stored_routes.check(stored)
-    assert stored_routes.changed(stored, [], stored_routes.by_address(stored)) == {}
+    assert settings_changes.with_routes(settings, ((service, one) for one in texts)) == settings
+    assert not settings_changes.without_routes(settings, settings.routes).routes
 
 
 @target(_joined("ssh://", "https://", "git@", "host", ":", "22", "/", "-o", "[::1]"))

@@ -10,12 +10,20 @@ from typing import Any, Protocol
 
 import msgspec
 
-from swarmpy.features.git.plan import deployment, preview_hosts, status, variables
+from swarmpy.features.git.plan import deployment, preview_hosts, preview_routes, status, variables
 from swarmpy.features.git.plan.builds import Section
 from swarmpy.features.git.plan.remotes import Listing
+from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.grants import Grant
-from swarmpy.model.objects import BuildLimits, EnvSettings, Follow, FollowSettings, GitRepository
+from swarmpy.model.objects import (
+    BuildLimits,
+    EnvSettings,
+    Follow,
+    FollowSettings,
+    GitRepository,
+    StackSettings,
+)
 from swarmpy.model.streams.builds import Recipe
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.releases import history
@@ -53,7 +61,10 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     networks: tuple[dict[str, Any], ...] = ()
     """The name, `Internal` and `Options` of the networks that the stack is granted."""
     grants: tuple[str, ...] = ()
-    routes: dict[str, str] = {}
+    routed: dict[str, str] = {}
+    """By address, the service of each route from `--route`."""
+    stack_settings: StackSettings | None = None
+    """For a preview, what it takes from the settings of its parent."""
 
     @classmethod
     def of(cls, state: ClusterState, follow: Follow, settings: FollowSettings, commit: str) -> LoadOptions:
@@ -73,7 +84,8 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
             commit=commit,
             branch=follow.branch,
             grants=tuple(map(str, owner.grants)),
-            routes=settings.routes,
+            routed=stored.routed(stored.of(state, follow.parent or follow.id)),
+            stack_settings=preview_routes.inherited(state, follow) if follow.parent else None,
             parent=follow.parent,
             is_preview=bool(follow.parent),
             deployed=deployment.deployed_specs(state, follow.id),

@@ -14,6 +14,7 @@ lazy from swarmpy.features.stacks.api.releases import ReleasesApi
 lazy from swarmpy.features.stacks.leader import ReleaseDriver
 lazy from swarmpy.features.stacks.plan import passwords, reading, shared_networks
 lazy from swarmpy.features.stacks.plan.releases import admission, problems
+lazy from swarmpy.features.stacks.plan.settings import requests
 lazy from swarmpy.manager.leader_loop import LeaderLoop
 lazy from swarmpy.manager.parts import ManagerContext, ManagerPart
 lazy from swarmpy.plan.rules import Rules
@@ -32,6 +33,7 @@ class Stacks(Feature):
             commands=(*admission.COMMANDS, *passwords.COMMANDS, *reading.COMMANDS),
             amendments=(passwords.remember,),
             recorders=(admission.with_record, reading.end_for_other_clients),
+            wrappers=(requests.admit,),
             problems=(problems.release_problems,),
             risks=(shared_networks.risks, passwords.risks),
         )

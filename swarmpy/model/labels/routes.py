@@ -24,6 +24,8 @@ MAX_REQUESTS = 10_000
 NONE = "none"
 RESTRICTIONS = {"allow": "all", "basic-auth": NONE, "deny": NONE, "rate-limit": NONE}
 """The options that a route keeps when a flag gives it again, each with the value that lifts it."""
+PROTECTIONS = ("allow", "basic-auth", "deny")
+"""The restrictions that a stack's route also keeps when a file omits them."""
 DEFAULT_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT = 300, 24 * 3600
 DEFAULT_HOLD_TIMEOUT, MAX_HOLD_TIMEOUT = 30, 300
 ANY_HOST = "*"
@@ -412,6 +414,12 @@ def lifted(text: str) -> list[str]:
     return [key for key, value in RESTRICTIONS.items() if (key, value) in options]
 
 
+def lifts_of(labels: Mapping[str, str]) -> dict[str, list[str]]:
+    """Return by address the restrictions that the routes in a service's labels lift."""
+    texts = split_routes(labels.get(LABEL, ""))
+    return {route.address: lifted(text) for route, text in zip(routes_of(labels), texts, strict=False)}
+
+
 def inherit(route: Route, old: Route | None, lifts: Container[str] = ()) -> Route:
     """Return `route` with each restriction of `old` that it neither sets nor `lifts`. `deny` adds up."""
     if old is None:
@@ -489,9 +497,13 @@ def _format_value(key: str, value: Any) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def format_routes(routes: Iterable[Route]) -> str:
-    """Return the label's value for `routes`."""
-    return "; ".join(",".join([one.address, *map("=".join, options_of(one))]) for one in routes)
+def format_routes(routes: Iterable[Route], lifts: Mapping[str, Iterable[str]] | None = None) -> str:
+    """Return the label's value for `routes`. It also names the restrictions that `lifts` has by address."""
+    texts = []
+    for route in routes:
+        options = [(key, RESTRICTIONS[key]) for key in (lifts or {}).get(route.address, ())]
+        texts.append(",".join([route.address, *map("=".join, options + options_of(route))]))
+    return "; ".join(texts)
 
 
 def _hops(text: str) -> int:

@@ -95,6 +95,7 @@ from swarmpy.model.objects.snapshots import (
     SnapshotState,
     VolumeSnapshot,
 )
+from swarmpy.model.objects.stack_settings import Declared, RouteOptions, RouteSetting, StackSettings
 from swarmpy.model.objects.tasks import (
     ADOPTED,
     ADOPTED_LABEL,
@@ -164,6 +165,7 @@ __all__ = [
     "ComposeReading",
     "Config",
     "Credential",
+    "Declared",
     "DependencyHold",
     "DeviceAccess",
     "Ejection",
@@ -218,6 +220,8 @@ __all__ = [
     "RouteCheckState",
     "RouteFailure",
     "RouteHealth",
+    "RouteOptions",
+    "RouteSetting",
     "Secret",
     "Service",
     "SharedVolume",
@@ -228,6 +232,7 @@ __all__ = [
     "SnapshotSettings",
     "SnapshotState",
     "StackGrants",
+    "StackSettings",
     "StandaloneContainer",
     "StandbyImage",
     "StoredFile",
@@ -267,6 +272,7 @@ AnyObject = (
     | User
     | StackGrants
     | ComposeReading
+    | StackSettings
     | Receiver
     | Release
     | ReleaseSpec

@@ -66,7 +66,7 @@ class FollowSettings(StrictStruct, frozen=True, kw_only=True):
     env: EnvSettings | None = None
     preview_env: EnvSettings | None = None
     routes: dict[str, str] = {}
-    """By service in the Compose file, the routes that replace its own, in the syntax of the label."""
+    """By service in the Compose file, the routes of `--route` as version 0.8.0 stored them."""
 
     def __repr__(self) -> str:
         return f"FollowSettings(branch={self.branch!r})"

@@ -4,6 +4,7 @@ from typing import Literal
 
 from swarmpy.model.codec import StrictStruct
 from swarmpy.model.objects.base import Object
+from swarmpy.model.objects.stack_settings import StackSettings
 from swarmpy.model.objects.volumes import VolumeRestore
 
 
@@ -29,7 +30,7 @@ ReleaseState = Literal["running", "succeeded", "failed", "superseded"]
 
 
 class Override(StrictStruct, frozen=True, kw_only=True):
-    """A manual change to a service of a followed stack that outlasts commits."""
+    """A setting as version 0.8.0 recorded it; see features/stacks/plan/settings/stored.py."""
 
     service: str
     kind: Literal["maintenance", "stopped", "suspended", "max-requests", "deny"]
@@ -132,7 +133,8 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     already_failing: tuple[tuple[str, int], ...] = ()
     """The services that were failing when it began, each with its number of healthy slots."""
     overrides: tuple[Override, ...] = ()
-    """The overrides that a commit or a rollback has kept, so that `specs` include them."""
+    settings: StackSettings | None = None
+    """The settings that `specs` include. A new release brings those that it stores."""
     finished: tuple[str, ...] | None = None
     """The services, other than jobs, that had run to completion when the next release began, if known."""
     route_check: RouteCheck | None = None

@@ -1,22 +1,28 @@
-"""The routes that the commits of a followed stack may have without a grant."""
+"""The routes that a stack may have without a grant."""
 
 from swarmpy.model.labels import routes
 from swarmpy.model.objects import Release, User
 from swarmpy.model.specs import service_view
 from swarmpy.plan.releases import history
 from swarmpy.plan.releases.specs import text_of
+from swarmpy.plan.settings.routes import with_flags
 from swarmpy.state.cluster_state import ClusterState
 
 
 def authorized(state: ClusterState, user: User, stack: str) -> list[routes.Route]:
-    """Return the routes of `stack follow --route`, if `user` deploys the stack's commits.
+    """Return the routes in the stack's settings, which were checked when they were given.
 
-    A failed release may also return to the routes from before it, which an admin may just have replaced.
+    A failed commit may also return to the routes from before it, which an admin may just have replaced.
     """
     follow = state.follows.get(stack)
-    if follow is None or follow.settings is None or follow.user_id != user.id:
-        return []
-    found = [route for text in follow.settings.routes.values() for route in routes.parse(text)]
+    found = []
+    if settings := state.stack_settings.get(stack):
+        given = ((address, one) for address, one in settings.routes.items() if one.service)
+        found = [with_flags(routes.parse_route(address), one.options) for address, one in given]
+    elif follow and follow.settings:
+        found = [route for text in follow.settings.routes.values() for route in routes.parse(text)]
+    if follow is None or follow.user_id != user.id:
+        return found
     if target := _rollback_target(state, stack):
         for spec in history.specs_of(state, target).values():
             found += service_view(text_of(spec)).routes

@@ -1,6 +1,6 @@
 """Admission as the leader does it: on behalf of the caller, with the features' records, and masked."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 
 from swarmpy.model.audit import Caller
@@ -31,7 +31,12 @@ def admit(
         admit_step = partial(access.admit_step, rules)
         changes, result = declaration.admit.function(now, state, command, caller, admit_step)
     else:
-        changes, result = access.admit(now, state, command, voters, user, rules=rules)
+        inner: Callable[[AnyCommand], Admitted] = partial(
+            access.admit, now, state, voters=voters, user=user, rules=rules
+        )
+        for wrap in rules.wrappers:
+            inner = partial(wrap, now, state, inner)
+        changes, result = inner(command)
         for record in rules.recorders:
             changes, result = record(now, state, command, (changes, result), caller)
     return [masked(state, change) for change in changes], result

@@ -26,6 +26,7 @@ from swarmpy.plan.access.fields import Need
 from swarmpy.plan.access.ownership import Owner, specs_of, stack_of
 from swarmpy.plan.admission.api_socket import as_admitted
 from swarmpy.plan.releases.specs import text_of
+from swarmpy.plan.settings.specs import declared_by, with_values
 from swarmpy.plan.volumes.anonymous import without_names
 from swarmpy.state.cluster_state import ClusterState
 
@@ -204,12 +205,13 @@ def is_powerful(need: Need) -> bool:
 
 
 def _approved(state: ClusterState, service: Service) -> Iterator[Any]:
-    """Yield the essence of the specs that the service has had."""
+    """Yield the essence of the specs that the service has had, also with the settings that it has now."""
+    kept = state.indexes["release-spec", "object"].get(f"service/{service.name}", {}).values()
+    texts = [text_of(one) for one in kept if one.stack == stack_of(service)]
     yield _essence(state, service.view)
-    yield _essence(state, service_view(service.previous_spec))
-    for kept in state.indexes["release-spec", "object"].get(f"service/{service.name}", {}).values():
-        if kept.stack == stack_of(service):
-            yield _essence(state, service_view(text_of(kept)))
+    for text in filter(None, (service.previous_spec, *texts)):
+        yield _essence(state, service_view(text))
+        yield _essence(state, service_view(with_values(text, declared_by(service.view))))
 
 
 def _essence(state: ClusterState, spec: ServiceSpec) -> tuple[Any, ...]:

@@ -139,6 +139,7 @@ SELECTORS: dict[str, Selector | None] = {
     "release-spec": _by_stack("release-spec"),
     "grant": lambda seen: filter(None, map(seen.state.grants.get, seen.stacks)),
     "compose-reading": lambda seen: filter(None, map(seen.state.compose_readings.get, seen.stacks)),
+    "stack-setting": lambda seen: filter(None, map(seen.state.stack_settings.get, seen.stacks)),
     "follow": lambda seen: filter(None, map(seen.state.follows.get, seen.stacks)),
     "build": _by_stack("build"),
     "route-health": lambda seen: filter(None, (seen.state.route_health.get(one.id) for one in seen.services)),

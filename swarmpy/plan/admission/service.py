@@ -53,6 +53,7 @@ from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.plan.admission.http_routes import check_service
+lazy from swarmpy.plan.settings import specs as settings
 
 UNFINISHED_UPDATE_STATES = frozenset({"updating", "paused"})
 _MODES = {"Replicated", "Global", "ReplicatedJob", "GlobalJob"}
@@ -207,7 +208,9 @@ def _apply_rollback(now: int, state: ClusterState, service: Service) -> Service:
         return staging.aborted(now, state, service, canary, ROLLED_BACK)
     if service.held is not None and service.held.spec:
         return adopt_spec(replace(service, held=None), service.view.replicas)
-    rolled_back = adopt_spec(_roll_back(now, replace(service, canary=None)), service.view.replicas)
+    previous = settings.restored(state, service, service.previous_spec)
+    rolled_back = _roll_back(now, replace(service, canary=None, previous_spec=previous))
+    rolled_back = adopt_spec(rolled_back, service.view.replicas)
     resolve_networks(state, parse_spec(rolled_back.spec))  # its networks may have been removed
     _check_files(
         state, rolled_back.view, "; it was removed, so update the service instead of rolling it back"

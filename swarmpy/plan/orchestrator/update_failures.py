@@ -25,6 +25,7 @@ from swarmpy.plan.volumes import checkpoints, data
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.plan.settings import specs as settings
 
 UPDATING, ROLLBACK_STARTED = "updating", "rollback_started"
 PAUSED, ROLLBACK_PAUSED = "paused", "rollback_paused"
@@ -242,7 +243,7 @@ def _roll_back(now: int, state: ClusterState, service: Service, message: str) ->
             raise FailedPrecondition(f"its {name} {key} was removed")
     restored = replace(
         service,
-        spec=service.previous_spec,
+        spec=settings.restored(state, service, service.previous_spec),
         spec_version=service.previous_spec_version,
         auth=service.previous_auth,
         previous_spec="",

@@ -110,6 +110,13 @@ def last_deployment(state: ClusterState, stack: str) -> Release | None:
     return next((item for item in reversed(releases_of(state, stack)) if item.source == "deploy"), None)
 
 
+def is_pushed(state: ClusterState, release: Release) -> bool:
+    """Return whether a commit of the followed branch made the release."""
+    follow = state.follows.get(release.stack)
+    is_own = follow is not None and bool(follow.user_id) and release.user_id == follow.user_id
+    return is_own and release.source == "deploy"
+
+
 def lineage(state: ClusterState, stack: str, *, past_deployments: bool = False) -> Iterator[Release]:
     """Yield the releases that the stack's specs result from, newest first, back to a deployment.
 

@@ -50,6 +50,7 @@ ROUTES = {
     },
     ("read", Target.STACK_OR_PREVIEW): {
         "GET /swarmpy/v1/stacks/{name}/diff",
+        "GET /swarmpy/v1/stacks/{name}/settings",
         "GET /swarmpy/v1/stacks/{name}/requests",
         "GET /swarmpy/v1/stacks/{name}/releases",
         "GET /swarmpy/v1/stacks/{name}/releases/{number}",

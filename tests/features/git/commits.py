@@ -10,8 +10,9 @@ from msgspec.structs import replace
 
 from swarmpy.features.git.adapter import loader, sources
 from swarmpy.features.git.leader.deployment import Deployment, Site
-from swarmpy.features.git.plan import status, stored_routes
+from swarmpy.features.git.plan import status
 from swarmpy.features.git.port import Checkout, GitPorts
+from swarmpy.features.stacks.plan.settings import deployment
 from swarmpy.model import commands as c
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.objects import FollowSettings, GitRepository, StackGrants
@@ -67,15 +68,17 @@ class Commits(Releases):
             )
         )
         self.folder = folder
-        self.stored = {}
         self.head = "c0"
         self.follow()
 
     def follow(self, *added, removed=(), **settings):
-        routes = stored_routes.changed(self.stored, added, removed, stored_routes.undeclared(self.state, "s"))
-        options = FollowSettings(branch="main", routes=routes, **settings)
-        self.submit(c.FollowStack(stack="s", repository=GitRepository(url="git.test:s"), settings=options))
-        self.stored = routes
+        command = c.FollowStack(
+            stack="s",
+            repository=GitRepository(url="git.test:s"),
+            settings=FollowSettings(branch="main", **settings),
+            stack_settings=deployment.with_flags(self.state, "s", added, removed),
+        )
+        self.submit(command)
 
     def grant(self, *grants):
         self.put(Put(StackGrants(id="s", grants=grants)))
@@ -89,6 +92,10 @@ class Commits(Releases):
             self.submit(c.RequestPoll(stack="s", redeploy=True))
         heads = dict.fromkeys(("main", "cart"), self.head)
         self.submit(c.RecordPoll(stack="s", at=self.now, heads=heads))
+        return self.build(expected, stack)
+
+    def build(self, expected="succeeded", stack="s"):
+        """Carry out the stack's last build, from the files in the folder."""
         site = Site(_Leader(self), "", ADMIT_STEP, GitPorts(_Folder(), SimGit()), None)
         asyncio.run(Deployment(site, status.last_build(self.state, stack)).run())
         self.settle()

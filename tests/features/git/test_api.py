@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from swarmpy.cli.main import main
 from swarmpy.features.git.plan.remotes import Listing
 from swarmpy.model.objects import Build, Follow, Release
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.sim.fakes.git import SimGit
 from swarmpy.state.changes import Put
 from tests.features.git.followed_stack import FOLLOW, HTTPS, git
@@ -190,6 +191,7 @@ async def test_only_another_source_ends_a_rollback(rig, body, ends):
 
 
 async def test_routes_are_stored_and_removed_and_no_reply_has_their_passwords(rig):
+    rig.control.evolve([Put(replace(rig.control.current.cluster, feature_level=FEATURE_LEVEL))])
     added = [f"web=shop.test,basic-auth=hidden:$5$a${'b' * 43}", "api=shop.test/api"]
     await follow(rig, HTTPS | {"add_routes": added})
     _, reply = await follow(rig, {"remove_routes": ["shop.test/api"]})

@@ -6,11 +6,9 @@ import shlex
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.git.plan import stored_routes
+from swarmpy.features.stacks.plan.settings import deployment
 from swarmpy.model import commands as c
 from swarmpy.model.labels import routes
-from swarmpy.model.objects import FollowSettings
-from swarmpy.plan.access.ownership import Owner
 from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Delete, Put
 from tests.features.git.commits import commits
@@ -64,20 +62,20 @@ def test_a_port_that_is_open_stays_open(commits):
 def test_a_commit_names_what_it_loosens(commits):
     commits.grant("host=shop.test")
     assert "less protected" not in commits.push(ROUTED.replace("port=80", "port=80,allow=10.0.0.0/8"))
-    assert commits.push(ROUTED).count(WARNING) == 1
+    assert "shop.test,allow=all s_web' lifts it" in commits.push(ROUTED)
+    assert commits.push(ROUTED.replace("port=80", "port=80,allow=all")).count(WARNING) == 1
     assert WARNING not in commits.push()
 
 
 @pytest.mark.parametrize("is_stored", [True, False])
 def test_a_stored_route_names_what_it_loosens_at_once(commits, is_stored):
     commits.grant("host=shop.test")
-    settings = FollowSettings(routes={"web": "shop.test,allow=10.0.0.0/8"} if is_stored else {})
-    if not is_stored:
-        commits.push(ROUTED.replace("port=80", "port=80,allow=10.0.0.0/8"))
-    new = {"web": "shop.test,allow=all"}
-    assert list(stored_routes.loosened(Owner(commits.state, "s"), settings, new)) == [WARNING]
-    new = stored_routes.changed(settings.routes, ["web=shop.test,compress=true"], [])
-    assert not list(stored_routes.loosened(Owner(commits.state, "s"), settings, new))
+    if is_stored:
+        commits.follow("web=shop.test,allow=10.0.0.0/8")
+    commits.push(SHOP if is_stored else ROUTED.replace("port=80", "port=80,allow=10.0.0.0/8"))
+    for option, expected in (("allow=all", [WARNING]), ("compress=true", [])):
+        settings = deployment.with_flags(commits.state, "s", [f"web=shop.test,{option}"], [])
+        assert list(deployment.loosened(commits.state, settings)) == expected
 
 
 RESTRICTIONS = {
@@ -127,12 +125,13 @@ def test_a_route_that_is_given_again_keeps_a_restriction_until_it_is_lifted(comm
         assert restrictions(commits) == {"shop.test": expected}
 
 
-def test_deleting_a_restriction_from_the_file_removes_it(commits):
+def test_a_file_lifts_its_own_restriction_from_a_stored_route(commits):
     commits.grant("host=shop.test")
     commits.push(with_routes(f"shop.test,port=80,{LOCAL}"))
     commits.follow("web=shop.test,compress=true")
     assert "less protected" not in commits.push()
-    assert WARNING in commits.push(ROUTED)
+    assert WARNING not in commits.push(ROUTED)
+    assert WARNING in commits.push(with_routes("shop.test,port=80,allow=all"))
     assert restrictions(commits) == {"shop.test": []}
 
 
@@ -140,7 +139,6 @@ def test_a_stored_restriction_outlasts_unfollowing(commits):
     commits.follow(f"web=shop.test,port=80,{LOCAL}")
     commits.push(SHOP)
     commits.submit(c.UnfollowStack(stack="s"))
-    commits.stored = {}
     commits.follow("web=shop.test,port=80")
     commits.push(SHOP)
     assert restrictions(commits) == {"shop.test": [LOCAL]}
@@ -174,8 +172,8 @@ def test_a_restriction_follows_its_address_to_another_service_and_to_a_preview(c
 def test_a_host_that_moves_to_another_stack_keeps_its_restrictions(commits):
     commits.follow(f"web=shop.test,port=80,{LOCAL}")
     commits.push(SHOP)
-    running = stored_routes.undeclared(commits.state, "new")
-    assert LOCAL in stored_routes.changed({}, ["web=shop.test,after=s_web"], [], running)["web"]
+    settings = deployment.with_flags(commits.state, "new", ["web=shop.test,after=s_web"], [])
+    assert settings.routes["shop.test"].options["allow"] == ("10.0.0.0/8",)
 
 
 @pytest.mark.parametrize(

@@ -8,18 +8,21 @@ from msgspec.structs import replace
 
 from swarmpy.features.git.plan import deployment, manual, status
 from swarmpy.features.stacks.plan.deploy import Stack
-from swarmpy.features.stacks.plan.releases import overrides, steps
+from swarmpy.features.stacks.plan.releases import steps
+from swarmpy.features.stacks.plan.settings import stored
+from swarmpy.features.stacks.plan.settings.deployment import listed, with_flags
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.labels import ROUTES_LABEL, cron
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import FollowSettings, Release, StackGrants
 from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.plan.settings.specs import SUSPEND_LABEL
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
 from tests.features.git.plan_harness import REPOSITORY
-from tests.features.stacks.harness import service
+from tests.features.stacks.harness import node, service
 from tests.features.stacks.release_harness import ALICE, JOB, Releases
 
 ROUTE = "shop.test,tls=off,port=80"
@@ -73,11 +76,8 @@ class Followed(Releases):
         """Release the last build as the leader does, and return its log."""
         build = status.last_build(self.state, "s")
         stack = Stack("s", services=services, prune=True)
-        found = overrides.active(self.state, "s")
-        kept = manual.surviving(self.state, stack)
-        planned = manual.annotated(
-            self.state, "s", self.steps(manual.respected(self.state, stack, build)), kept
-        )
+        stack = manual.respected(self.state, stack, build)
+        planned = manual.annotated(self.state, "s", self.steps(stack))
         encoded = steps.encode(steps.from_plan(planned))
         release = Release(
             id=build.id,
@@ -86,10 +86,10 @@ class Followed(Releases):
             commit=build.commit,
             atomic=True,
             steps=encoded,
-            overrides=kept,
         )
+        release = stored.attached(self.state, release, stack.settings)
         meanwhile()
-        self.submit(c.UpdateBuild(id=build.id, outcome="deployed", release=release, overrides=found))
+        self.submit(c.UpdateBuild(id=build.id, outcome="deployed", release=release))
         self.settle()
         self.submit(c.SettleBuilds())
         return "\n".join(deployment.report("s", deployment.Request(), planned))
@@ -108,7 +108,7 @@ class Followed(Releases):
             return self.edit("worker", 0 if on else 2)
         if kind == "maintenance":
             return self.edit("web", labels={ROUTES_LABEL: f"{ROUTE},maintenance={json.dumps(on)}"})
-        return self.edit("report", labels={overrides.SUSPEND_LABEL: json.dumps(on)})
+        return self.edit("report", labels={SUSPEND_LABEL: json.dumps(on)})
 
     def view(self, name):
         return self.state.service_named(f"s_{name}").view
@@ -117,7 +117,7 @@ class Followed(Releases):
         found = (
             self.view("web").routes[0].maintenance,
             self.view("worker").replicas == 0,
-            self.view("report").labels.get(overrides.SUSPEND_LABEL) == "true",
+            self.view("report").labels.get(SUSPEND_LABEL) == "true",
         )
         return {kind for kind, is_on in zip(KINDS, found, strict=True) if is_on}
 
@@ -150,8 +150,56 @@ def test_only_the_operator_starts_and_ends_overrides(h, seed):
         else:
             assert "reverts" not in h.push(*files(version))
         assert (h.images("s_web") != before) == (event in ("commit", "rollback")), event
-        assert h.in_effect() == {item.kind for item in overrides.active(h.state, "s")} == expected, event
+        assert h.in_effect() == {item.kind for item in listed(h.state, "s")} == expected, event
     assert serialization.load(serialization.save(h.state)).releases == h.state.releases
+
+
+@pytest.mark.parametrize("commits_meanwhile", [0, 2])
+def test_an_upgrade_turns_stored_routes_and_overrides_into_settings(commits_meanwhile):
+    h = Followed()
+    h.put(Put(replace(h.state.cluster, feature_level=FEATURE_LEVEL - 1)))
+    h.put(Put(replace(h.state.nodes["node-w1"], description=node("w1", FEATURE_LEVEL - 1).description)))
+    options = FollowSettings(branch="main", routes={"web": f"{ROUTE},allow=10.0.0.0/8"})
+    h.submit(c.FollowStack(stack="s", repository=REPOSITORY, settings=options))
+    h.push(*files(1))
+    for kind in ("stopped", "suspended"):
+        h.switch(kind)
+    h.edit("web", labels={ROUTES_LABEL: f"{ROUTE},maintenance=true,max-requests=4,deny=192.0.2.7"})
+    for _ in range(commits_meanwhile):
+        h.push(*files(1))
+    assert not h.state.stack_settings.rows
+    assert not any(release.settings for release in h.releases)
+    with pytest.raises(FailedPrecondition, match="on every node"):
+        with_flags(h.state, "s", ["web=new.test"], [])
+
+    before = ({one.id: one.spec for one in h.state.services}, {task.id for task in h.state.tasks})
+    h.put(Put(replace(h.state.cluster, feature_level=FEATURE_LEVEL)))
+    h.push(*files(1))
+    assert ({one.id: one.spec for one in h.state.services}, {task.id for task in h.state.tasks}) == before
+    assert h.state.stack_settings["s"].routes["shop.test"].service == "s_web"
+    h.push(*files(2))
+    h.roll_back()
+    assert (h.images("s_web"), h.in_effect(), limits(h)) == ({"app:1"}, set(KINDS), (4, ("192.0.2.7/32",)))
+    assert h.view("web").routes[0].allow == ("10.0.0.0/8",)
+
+
+def test_a_rollback_skips_a_count_that_was_set_by_hand_and_keeps_it(h):
+    h.push(*files(2))
+    h.edit("worker", 3)
+    h.roll_back()
+    assert (h.images("s_worker"), h.view("worker").replicas) == ({"app:1"}, 3)
+    h.push(*files(3))
+    assert h.view("worker").replicas == 2
+
+
+def test_a_services_automatic_rollback_keeps_a_new_protection_and_a_new_route(h):
+    h.change(member("web", "app:crash", labels={ROUTES_LABEL: f"{ROUTE},allow=10.0.0.0/8"}))
+    h.edit("web", labels={ROUTES_LABEL: f"{ROUTE};new.test,port=80"})
+    assert h.images("s_web") == {"app:1"}
+    assert [(one.host, one.allow) for one in h.view("web").routes] == [
+        ("shop.test", ("10.0.0.0/8",)),
+        ("new.test", ()),
+    ]
 
 
 @pytest.mark.parametrize("counts", [(3,), (0, 2)])
@@ -160,8 +208,8 @@ def test_a_commit_that_changes_the_setting_takes_over(h, counts):
     h.switch("stopped")
     assert "'swarmpy service scale s_worker=2' ends it" in h.push(*files(1))
     logs = [h.push(*files(1, count)) for count in counts]
-    assert "replaces a manual change (s_worker scaled to 0)" in logs[0]
-    assert (h.view("worker").replicas, overrides.active(h.state, "s")) == (counts[-1], ())
+    assert "a setting ends (s_worker scaled to 0)" in logs[0]
+    assert (h.view("worker").replicas, listed(h.state, "s")) == (counts[-1], [])
 
 
 @pytest.mark.parametrize(("volume", "replicas"), [("s_imported", 1), ("s_new", 0), ("s_uploads", 0)])
@@ -178,14 +226,14 @@ def test_a_service_that_was_stopped_for_an_import_starts_with_that_volume(h, vol
     assert (h.view("db").replicas, h.view("db").task_template.container.mounts) == (0, ())
     log = h.push(*files(1), uploads, database)
     assert (h.view("db").replicas, h.in_effect()) == (replicas, set(KINDS))
-    assert ("replaces a manual change (s_db scaled to 0)" in log) == bool(replicas)
+    assert ("a setting ends (s_db scaled to 0)" in log) == bool(replicas)
     h.edit("db", 0)
     h.push(*files(2), uploads, database)
     assert h.view("db").replicas == 0
 
 
 def test_an_override_after_the_plan_is_not_lost(h):
-    with pytest.raises(Unavailable, match="planned again"):
+    with pytest.raises(Unavailable, match="changed meanwhile"):
         h.push(*files(2), meanwhile=lambda: h.switch("stopped"))
     h.build(*files(2))
     assert (h.in_effect(), h.images("s_web")) == ({"stopped"}, {"app:2"})
@@ -307,13 +355,13 @@ def test_max_requests_and_deny_outlast_commits_and_rollbacks_until_they_are_take
     cluster.roll_back()
     assert cluster.state.service_named("s_web").view.task_template.container.image == "app:2"
     assert limits(cluster) == (4, ("192.0.2.7/32",))
-    warning = cluster.edit("web", labels={ROUTES_LABEL: f"{ROUTE},max-requests=2"})
+    warning = cluster.edit("web", labels={ROUTES_LABEL: f"{ROUTE},max-requests=2,deny=none"})
     assert warning == "route shop.test is less protected: deny is dropped"
     cluster.push(*limited(4))
     assert limits(cluster) == (2, ())
     assert "max-requests is dropped" in cluster.edit("web", labels={ROUTES_LABEL: ROUTE})
     cluster.push(*limited(5))
-    assert (limits(cluster), overrides.active(cluster.state, "s")) == ((0, ()), ())
+    assert (limits(cluster), listed(cluster.state, "s")) == ((0, ()), [])
 
 
 def test_a_commit_replaces_a_manual_max_requests_and_adds_to_a_manual_deny():
@@ -323,7 +371,7 @@ def test_a_commit_replaces_a_manual_max_requests_and_adds_to_a_manual_deny():
     cluster.push(*limited(2, ",max-requests=8"))
     assert limits(cluster) == (0, ("192.0.2.7/32",))
     log = cluster.push(*limited(3, ",max-requests=9,deny=192.0.2.8"))
-    assert "replaces a manual change (shop.test with max-requests=none)" in log
+    assert "a setting ends (shop.test with max-requests=none)" in log
     assert limits(cluster) == (9, ("192.0.2.8/32", "192.0.2.7/32"))
 
 

@@ -61,5 +61,9 @@ async def test_what_is_stored_outlasts_unfollowing_until_the_stack_is_removed(ri
     assert "stored" not in (await stack(rig, "rm", "-d", "shop"))[1]
     await stack(rig, "unfollow", "shop")
     code, output = await stack(rig, "rm", "-d", "shop")
-    assert (code, output) == (0, "Removing the stored variables, files, routes and credentials of shop\n")
+    assert (code, output) == (
+        0,
+        "Removing the stored variables, files, routes and credentials of shop\n"
+        "Removing setting: route shop.test,port=80\n",
+    )
     assert not list(rig.control.current.follows)

@@ -93,7 +93,7 @@ def test_an_admin_can_store_a_catch_all_route(commits):
 @pytest.mark.parametrize("text", [ANCHORED, EXTENDED, LABELLED])
 def test_a_route_overrides_the_files_and_its_copies(commits, text):
     commits.follow("web=shop.test")
-    assert "services.web.x-routes, but keep its `allow`" in commits.push(text)
+    assert "a setting applies (route shop.test)" in commits.push(text)
     assert routes(commits) == {"s_web": "shop.test,port=81,allow=10.0.0.0/8"}
 
 
@@ -119,14 +119,12 @@ def test_a_commit_without_the_service_is_refused_until_the_route_moves(commits):
     assert list(routes(commits)) == ["s_front"]
 
 
-def test_a_failed_release_returns_to_a_removed_route_but_no_commit_does(commits):
+def test_a_failed_commit_undoes_no_change_of_routes(commits):
     commits.follow("web=old.test")
     commits.push(SHOP)
     commits.follow("web=new.test", removed=["old.test"])
     commits.push(SHOP.replace("app:1", "crash"), "failed")
-    assert routes(commits) == {"s_web": "old.test,port=8000"}
-    commits.push(SHOP.replace("image: queue", "image: crash"), "failed")
-    assert routes(commits) == {"s_web": "old.test,port=8000"}
+    assert (routes(commits), commits.images("s_web")) == ({"s_web": "new.test,port=8000"}, {"app:1"})
     commits.push(SHOP)
     assert routes(commits) == {"s_web": "new.test,port=8000"}
     assert "needs the grant host=old.test" in commits.push(f"{SHOP}    x-routes: [old.test]\n", "failed")
@@ -147,7 +145,8 @@ def test_previews_use_the_routes_and_follow_their_changes(commits):
 def test_routes_are_added_replaced_and_removed_one_by_one(commits):
     commits.follow("web=a.test", "web=b.test", "api=a.test/api")
     commits.follow("web=B.test,port=81", removed=["api=a.test/api/,port=80"])
-    assert commits.stored == {"web": "a.test; b.test,port=81"}
+    given = commits.state.stack_settings["s"].routes
+    assert {key: one.options for key, one in given.items()} == {"a.test": {}, "b.test": {"port": ("81",)}}
 
 
 @pytest.mark.parametrize(
@@ -159,8 +158,8 @@ def test_routes_are_added_replaced_and_removed_one_by_one(commits):
         (["web=https://shop.test"], [], "has a scheme"),
         (["web=b.test", "api=b.test"], [], "given twice"),
         (["api=a.test/api,tls=off"], [], "differ in tls"),
-        ([], ["web"], "the stack has: web=a.test"),
-        ([], ["api=a.test"], "the stack has: web=a.test"),
+        ([], ["web"], "it has: a.test"),
+        ([], ["api=a.test"], "leads to service s_web"),
     ],
 )
 def test_bad_routes_are_refused(commits, added, removed, error):

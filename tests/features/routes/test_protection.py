@@ -1,20 +1,25 @@
 """Whatever loosens a route's protection is named, in the output and in the timeline."""
 
+import json
+
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.features.history.plan import events
-from swarmpy.features.stacks.plan.deploy import StackError
-from swarmpy.features.stacks.plan.releases import rollback
+from swarmpy.features.stacks.plan.deploy import Stack
+from swarmpy.features.stacks.plan.settings import deployment, stored
 from swarmpy.model.labels import ROUTES_LABEL, routes
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.releases.route_protection import loosened
-from tests.features.rules import ADMIT_STEP
+from swarmpy.state.changes import Put
 from tests.features.stacks.harness import service
 from tests.features.stacks.release_harness import Releases
 
 ANN, BOB = (f"basic-auth={name}:$6$salt${'a' * 86}" for name in ("ann", "bob"))
 OPEN = "shop.test,port=80,compress=true"
 LOCKED = f"shop.test,port=80,{ANN}"
-WARNING = "route shop.test is less protected: basic-auth is dropped"
+STRICT = "shop.test,port=80,hsts=true"
+WARNING = "route shop.test is less protected: hsts is dropped"
 NO_PROTECTION = {
     *("host", "path", "port", "secret", "strip_path", "redirect", "sticky", "maintenance", "idle_timeout"),
     *("health", "hold_timeout", "compress", "eject", "after", "error_page", "maintenance_page"),
@@ -79,6 +84,21 @@ class Site(Releases):
     def __init__(self):
         self.timeline = []
         super().__init__()
+        self.put(Put(replace(self.state.cluster, feature_level=FEATURE_LEVEL)))
+
+    def deploy(self, *services, atomic=False, **fields):
+        stack = Stack("s", services=services, **fields)
+        stack = deployment.apply(self.state, stack, stored.of(self.state, "s"), "deploy")
+        planned = self.steps(stack)
+        self.start(planned, source="deploy", atomic=atomic, settings=stack.settings)
+        self.settle()
+        return planned
+
+    def set_routes(self, text, name="web"):
+        spec = json.loads(self.state.service_named(name).spec)
+        spec["Labels"][ROUTES_LABEL] = text
+        self.change((json.dumps(spec), ""))
+        self.settle()
 
     def put(self, *changes):
         old = self.state
@@ -96,7 +116,7 @@ def warnings(steps):
 
 WAYS = {
     "service update": lambda site: site.change(web(OPEN)).warnings,
-    "service rollback": lambda site: site.change(web(LOCKED), rollback="previous").warnings,
+    "service rollback": lambda site: site.change(web(STRICT), rollback="previous").warnings,
     "stack deploy": lambda site: warnings(site.deploy(web(OPEN))),
     "stack rollback": lambda site: warnings(site.roll_back()),
     "a move to another service": lambda site: warnings(site.deploy(web(""), web(OPEN, "other"))),
@@ -108,7 +128,7 @@ WAYS = {
 def test_every_way_to_replace_a_route_names_the_loss(way):
     site = Site()
     site.deploy(web(OPEN))
-    assert WARNING not in warnings(site.deploy(web(LOCKED)))
+    assert WARNING not in warnings(site.deploy(web(STRICT)))
     assert site.timeline == []
     assert list(WAYS[way](site)).count(WARNING) == 1
     site.settle()
@@ -118,7 +138,7 @@ def test_every_way_to_replace_a_route_names_the_loss(way):
 def test_an_automatic_rollback_names_the_loss_in_the_timeline():
     site = Site()
     site.deploy(web(OPEN))
-    site.deploy(web(LOCKED, image="app:crash"), atomic=True)
+    site.deploy(web(STRICT, image="app:crash"), atomic=True)
     assert site.timeline == [WARNING]
 
 
@@ -130,74 +150,30 @@ BY_HAND = {
 }
 
 
-@pytest.mark.parametrize("name", ["web", "renamed"])
-@pytest.mark.parametrize("case", BY_HAND)
-def test_a_deployment_does_not_drop_a_protection_that_was_set_by_hand(case, name):
+@pytest.mark.parametrize(
+    ("case", "name"), [*((case, "web") for case in BY_HAND), ("basic-auth", "renamed"), ("deny", "renamed")]
+)
+def test_neither_a_deployment_nor_its_rollback_drops_a_protection_that_was_set_by_hand(case, name):
     site = Site()
     site.deploy(web(OPEN))
-    site.change(web(BY_HAND[case]))
-    site.settle()
-    with pytest.raises(
-        StackError, match=f"would lose its {case.split()[0]}, .*--route-add shop.test"
-    ) as caught:
-        site.deploy(web(OPEN, name, "app:2"), prune=True)
-    assert "$6$" not in str(caught.value)
-    site.deploy(web(BY_HAND[case]))
-    assert any("is less protected" in text for text in warnings(site.deploy(web(OPEN))))
-
-
-@pytest.mark.parametrize("name", ["web", "renamed"])
-@pytest.mark.parametrize("case", BY_HAND)
-def test_undoing_a_deployment_keeps_a_protection_that_was_set_by_hand(case, name):
-    site = Site()
-    site.deploy(web(OPEN))
-    site.deploy(web(OPEN, name, "app:2"), prune=True)
-    site.change(web(BY_HAND[case], name, "app:2"))
-    site.settle()
-    steps = site.roll_back(1)
-    after = site.state.service_named("web").view.routes
-    assert site.images() == {"app:1"}
-    assert not list(loosened(routes.parse(BY_HAND[case]), after, ()))
-    assert (site.timeline, site.states[-1]) == ([], "succeeded")
-    assert any(f"keeps its {case.split()[0]}" in note for step in steps for note in step.notes)
-    with pytest.raises(StackError, match="would lose its"):
-        site.deploy(web(OPEN))
-
-
-@pytest.mark.parametrize(("with_data", "expected"), [(False, OPEN), (True, LOCKED)])
-def test_undoing_only_a_change_by_hand_lifts_its_protection_unless_data_returns(with_data, expected):
-    site = Site()
-    site.deploy(web(OPEN))
-    site.change(web(LOCKED))
-    site.settle()
-    target = site.releases[0]
-    site.start(
-        rollback.plan(site.now, site.state, target, "back", admit=ADMIT_STEP, with_data=with_data),
-        source="rollback",
-        restores=target.number,
-    )
-    site.settle()
-    [route] = site.state.service_named("web").view.routes
-    assert route.basic_auth == routes.parse_route(expected).basic_auth
-
-
-def test_a_file_may_change_a_protection_that_was_set_by_hand_but_not_ignore_it():
-    site = Site()
-    site.deploy(web(f"{OPEN},allow=10.0.0.0/8"))
-    site.change(web(f"{OPEN},allow=10.1.0.0/16"))
-    site.settle()
-    with pytest.raises(StackError, match="would lose its allow"):
-        site.deploy(web(f"{OPEN},allow=10.0.0.0/8"))
-    site.deploy(web(f"{OPEN},allow=10.2.0.0/16"))
+    site.set_routes(BY_HAND[case])
+    for change, holder in (
+        (lambda: site.deploy(web(OPEN, name, "app:2"), prune=True), name),
+        (lambda: site.roll_back(1), "web"),
+    ):
+        notes = " ".join(note for step in change() for note in step.notes)
+        assert f"with {case.split()[0]})" in notes
+        assert "$6$" not in notes
+        after = site.state.service_named(holder).view.routes
+        assert not list(loosened(routes.parse(BY_HAND[case]), after, ()))
+    assert (site.images(), site.timeline, site.states[-1]) == ({"app:1"}, [], "succeeded")
 
 
 def test_a_deployment_names_a_removed_route_and_how_to_bring_it_back():
     site = Site()
-    site.deploy(web(OPEN))
-    site.change(web(f"{OPEN};blog.test,port=81,{ANN}"))
-    site.settle()
+    site.deploy(web(f"{OPEN};blog.test,port=81,{ANN}"))
     assert [note for step in site.deploy(web(OPEN)) for note in step.notes] == [
-        "route blog.test is removed, because the file does not have it: 'swarmpy service update --route-add "
-        "blog.test,port=81,basic-auth=... web' brings it back"
+        "route blog.test is removed: 'swarmpy service update --route-add blog.test,port=81,basic-auth=... web' "
+        "brings it back"
     ]
     assert not [note for step in site.deploy(web(""), web(OPEN, "other")) for note in step.notes]

@@ -65,8 +65,14 @@ class Releases(StackHarness):
         planned = rollback.plan(
             self.now, self.state, target, f"s{self.state.version}", admit=ADMIT_STEP, **options
         )
-        kept = rollback.kept_overrides(self.state, target)
-        self.start(planned, source="rollback", restores=target.number, overrides=kept)
+        undo = rollback.release_for(self.state, target, "", "")
+        self.start(
+            planned,
+            source="rollback",
+            restores=target.number,
+            settings=undo.settings,
+            overrides=undo.overrides,
+        )
         self.settle()
         return planned
 

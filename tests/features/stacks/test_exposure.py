@@ -33,7 +33,7 @@ async def test_private_ports_stay_closed_until_the_advice_is_followed(rig, deplo
     assert "would expose Redis" in output
     assert "would bypass the protection of route shop.test" in output
     assert published(rig) == {2222}
-    await deploy(text=UNROUTED.replace('"8080:80", ', ""))
+    assert (await deploy("--prune", text=UNROUTED.replace('"8080:80", ', "")))[0] == 0
     assert published(rig) == {2222}
     assert (await stack(rig, "rollback", "-d", "shop"))[0] == 0
     await finish(rig)

@@ -3,6 +3,7 @@
 from typing import Any
 
 from swarmpy.cli.parser.definitions import CommandError, Flag, FlagType, ParsedArgs
+from swarmpy.model.labels import NAMESPACE_LABEL
 lazy from swarmpy.client.api import Client
 lazy from swarmpy.model.labels import routes
 lazy from swarmpy.model.labels.routes import Route
@@ -33,8 +34,11 @@ def apply_route_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
     texts = [*parsed.get_list("route"), *parsed.get_list("route-add")]
     before = list(current.values())
     added: list[Route] = []
+    lifts: dict[str, list[str]] = {}
     for text in texts:
         route = routes.parse_route(text)
+        if NAMESPACE_LABEL in labels:  # a stack's route keeps a protection that the label only omits
+            lifts[route.address] = [*lifts.get(route.address, ()), *routes.lifted(text)]
         old = current.get(route.address) or _predecessor(route, parsed.host) or routes.serving(before, route)
         edited = routes.edit(current[route.address], text) if route.address in current else None
         route = edited or routes.inherit(route, old, routes.lifted(text))
@@ -48,7 +52,7 @@ def apply_route_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
         else:
             current.pop(route.address, None)
             added.append(route)
-    labels[routes.LABEL] = routes.format_routes([*current.values(), *added])
+    labels[routes.LABEL] = routes.format_routes([*current.values(), *added], lifts)
     if not labels[routes.LABEL]:
         del labels[routes.LABEL]
 

@@ -15,20 +15,21 @@ from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.compose import build as sections
 from swarmpy.compose import image_names
 from swarmpy.compose.context import EnvSyntax, display_name
-from swarmpy.compose.errors import NoComposeFile
+from swarmpy.compose.errors import NoComposeFile, quote
 from swarmpy.compose.problems import Problems
 from swarmpy.compose.readers import Section as Definition
 from swarmpy.compose.scope import NAME_KEY, Scope, is_external
 from swarmpy.compose.variables import environment_of, lost_variables
-from swarmpy.features.git.adapter import build_arguments, placeholders, sources, starter, stored_routes
+from swarmpy.features.git.adapter import build_arguments, placeholders, sources, starter
 from swarmpy.features.git.adapter.env_files import StoredEnvFiles
 from swarmpy.features.git.adapter.jail import MAX_DATA_BYTES
 from swarmpy.features.git.adapter.sections import check_section, ignore_rules
-from swarmpy.features.git.plan import preview_hosts, variables
+from swarmpy.features.git.plan import preview_hosts, preview_routes, variables
 from swarmpy.features.git.port import LoadOptions, Project
 from swarmpy.features.images.cli import dockerignore
 from swarmpy.features.stacks.cli import external
 from swarmpy.features.stacks.cli.request import describe_stack
+from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.grants import CHECKOUT
 
 DIRECTORY = CHECKOUT
@@ -38,7 +39,15 @@ Contexts = list[tuple[str, list[dockerignore.Rule]]]
 """The directory of each section's context, and the rules of its `.dockerignore`."""
 EMPTY_FILE = "/empty.env"
 """Takes the place of the `.env` in the repository, as `--env-file` does for `stack deploy`."""
-_BAD_INPUT = (compose.ComposeError, CommandError, OSError, ValueError, RecursionError, MemoryError)
+_BAD_INPUT = (
+    compose.ComposeError,
+    InvalidArgument,
+    CommandError,
+    OSError,
+    ValueError,
+    RecursionError,
+    MemoryError,
+)
 _ONLY_COMMITTED = (
     ". Only committed files exist, and submodules are not checked out. For values that must not be "
     "committed, name the variables of --env-file under `environment`, in a service or a secret"
@@ -58,7 +67,7 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
         if options.is_preview:
             _prepare_preview(project, options.parent, problems)
         _use_own_image_names(project, options)
-        stack = compose.convert(project, options.stack)
+        stack = _convert(project, options)
         with problems.noted():
             _check_variables(project, stack, options, env_files)
         for error in external.unprotected_networks(lambda: options.networks, project, options.stack):
@@ -111,7 +120,7 @@ def _with_preview_hosts(options: LoadOptions) -> LoadOptions:
     services = []
     with suppress(*_BAD_INPUT):
         project = _load_files(options, StoredEnvFiles(options), Problems())
-        services = compose.convert(project, options.stack).services
+        services = _convert(project, options).services
     hosts = preview_hosts.variables(own, services, options.deployed.values())
     return replace(options, provided=options.provided | hosts)
 
@@ -137,8 +146,32 @@ def _load_files(options: LoadOptions, env_files: StoredEnvFiles, problems: Probl
         env_files.report_missing(problems)  # a missing file may be the cause of another error
     env_files.report_withheld(project)
     env_files.supply_files(project)
-    stored_routes.apply(project, options)
+    for address, key in options.routed.items():
+        if key not in project.model["services"]:
+            problems.add(_missing_service(project, options, address))
     return project
+
+
+def _convert(project: compose.Project, options: LoadOptions) -> compose.Stack:
+    stack = compose.convert(project, options.stack, options.routed.values())
+    if options.stack_settings:
+        preview_routes.apply(options.stack_settings, stack.services)
+    return stack
+
+
+def _missing_service(project: compose.Project, options: LoadOptions, address: str) -> compose.ComposeError:
+    services = project.model["services"]
+    key = options.routed[address]
+    if key in project.inactive_names:
+        problem = "whose profile is not selected: name that in the variable COMPOSE_PROFILES"
+    else:
+        problem = f"which is not among this commit's ({', '.join(services)[:200]}): add it"
+    if not options.is_preview:
+        problem += (
+            f", move the route with `swarmpy stack follow --route SERVICE={address} {options.stack}`, or "
+            "remove it with --route-rm"
+        )
+    return compose.ComposeError(services.where, f"route {address} leads to service {quote(key)}, {problem}")
 
 
 def _names(project: compose.Project, stack: str) -> Iterator[str]:

@@ -48,7 +48,7 @@ def _compose_file(dockerfile: bytes, options: LoadOptions) -> list[str]:
     exposed = (word for line in reversed(_EXPOSE.findall(dockerfile)) for word in line.split())
     port = likely_port(int(match[1]) for match in map(_TCP_PORT.fullmatch, exposed) if match) or 8000
     folder = [b"/data", *_VOLUME.findall(dockerfile)][-1].decode()
-    lines = ["services:", f"  {next(iter(options.routes), 'web')}:", "    build: ."]
+    lines = ["services:", f"  {next(iter(options.routed.values()), 'web')}:", "    build: ."]
     if options.variables:
         lines.append("    env_file: .env  # the stored variables")
     return [

@@ -19,15 +19,15 @@ from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.router import Route, Target
 from swarmpy.features.git.api.trial import Trial
 from swarmpy.features.git.plan import settings as rules
-from swarmpy.features.git.plan import status, stored_routes, variables, webhooks
+from swarmpy.features.git.plan import status, variables, webhooks
 from swarmpy.features.git.plan.previews import LIFETIME, matching
 from swarmpy.features.git.plan.remotes import parse_url
 from swarmpy.features.git.port import GitPorts
-from swarmpy.features.stacks.plan.releases import overrides
+from swarmpy.features.stacks.plan.settings import deployment, stored
+from swarmpy.features.stacks.plan.settings.changes import address_to_remove
 from swarmpy.model.commands import FollowStack, RequestPoll, UnfollowStack
 from swarmpy.model.kinds import SERVICE
-from swarmpy.model.objects import Build, BuildLimits, Follow, FollowSettings, GitRepository
-from swarmpy.plan.access.ownership import Owner
+from swarmpy.model.objects import Build, BuildLimits, Follow, FollowSettings, GitRepository, StackSettings
 from swarmpy.plan.access.roles import DEPLOY, LOGS, READ
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.state.cluster_state import ClusterState
@@ -133,7 +133,8 @@ class FollowsApi:
                 await audit(request, stack=name)
                 return render.json_response(reply | {"branch": old.branch})
             repository = self._repository(old.repository, changes)
-            settings = self._settings(state, name, old.settings or FollowSettings(), changes)
+            settings = self._settings(old.settings or FollowSettings(), changes)
+            given = _with_routes(state, name, changes)
             listing = await self._ports().repositories.list_branches(repository)
             repository = replace(repository, host_key=repository.host_key or listing.host_key)
             settings = replace(settings, branch=settings.branch or listing.default_branch or "main")
@@ -143,9 +144,11 @@ class FollowsApi:
                     if field in changes.settings:
                         accepted = variables.replaced(state, name, accepted, previews=previews)
                 commit = reply.get("kept_commit") or listing.heads[accepted.branch]
-                await self._try_settings(state, old, repository, accepted, commit)
+                await self._try_settings(state, old, repository, accepted, commit, given)
             if accepted or repository.private_key:
                 command = FollowStack(stack=name, repository=repository, settings=accepted, redeploy=deploys)
+                if changes.add_routes or changes.remove_routes:
+                    command = replace(command, stack_settings=given)
                 if holds:
                     command = replace(command, redeploy=False, repeat_running=reply["deploys"])
                 await self._context.submit(command)
@@ -156,12 +159,12 @@ class FollowsApi:
         if not accepted:
             message = f"cannot read {repository.url}: {listing.error}"
             return render.json_response(reply | {"message": message, "denied": listing.denied}, 424)
-        loosened = stored_routes.loosened(Owner(state, name), old.settings, settings.routes)
+        loosened = deployment.loosened(state, given)
         for warning in (*loosened, *_preview_warnings(state, name, changes, settings, listing.heads)):
             reply.setdefault("warnings", []).append(warning)
         port = state.cluster.api.port if state.cluster and state.cluster.api else 0
         webhook = {"webhook_secret": settings.webhook_secret, "webhook_port": port} if changes.webhook else {}
-        return render.json_response(reply | webhook | {"routes": _routes(settings)})
+        return render.json_response(reply | webhook | {"routes": stored.routed(given)})
 
     async def _retry(self, follow: Follow, changes: _Changes) -> None:
         """Deploy the newest commit again. That is all that a preview takes, or a deployer may ask for."""
@@ -176,17 +179,24 @@ class FollowsApi:
         await self._context.submit(RequestPoll(stack=follow.id, redeploy=True))
 
     async def _try_settings(
-        self, state: ClusterState, old: Follow, repository: GitRepository, new: FollowSettings, commit: str
+        self,
+        state: ClusterState,
+        old: Follow,
+        repository: GitRepository,
+        new: FollowSettings,
+        commit: str,
+        given: StackSettings,
     ) -> None:
         """Raise ClusterError if new variables or routes are refused. A first attempt has nothing to lose."""
         if old.settings is None:
             return
         has_variables = (new.variables, new.env) != (old.settings.variables, old.settings.env)
-        routes_other_services = bool(new.routes.keys() - old.settings.routes.keys())
+        routed = stored.routed(given)
+        routes_other_services = bool({*routed.values()} - {*stored.routed(stored.of(state, old.id)).values()})
         advice = ""
         if has_variables or not routes_other_services:
             advice = "The file replaces all stored variables; 'swarmpy stack env set' changes only some."
-        trial = Trial(self._ports(), repository, state, old.settings, new, advice=advice)
+        trial = Trial(self._ports(), repository, state, old.settings, new, advice=advice, routed=routed)
         if has_variables or (routes_other_services and owned(state, SERVICE, old.id)):
             await trial.check(old, commit)
         if new.previews and new.preview_variables != old.settings.preview_variables:
@@ -220,15 +230,11 @@ class FollowsApi:
         )
         return replace(new, private_key=private.decode(), public_key=public.decode())
 
-    def _settings(
-        self, state: ClusterState, stack: str, old: FollowSettings, changes: _Changes
-    ) -> FollowSettings:
+    def _settings(self, old: FollowSettings, changes: _Changes) -> FollowSettings:
         if changes.settings.keys() & {"env", "preview_env"}:
             raise HttpError(400, "env files are no settings: use POST /swarmpy/v1/stacks/{name}/env")
         if "routes" in changes.settings:
             raise HttpError(400, "routes are no settings: use add_routes and remove_routes")
-        running = stored_routes.undeclared(state, stack)
-        routes = stored_routes.changed(old.routes, changes.add_routes, changes.remove_routes, running)
         limits = body.convert(BuildLimits, msgspec.to_builtins(old.limits) | changes.limits)
         new = body.convert(FollowSettings, msgspec.to_builtins(old) | changes.settings)
         secret = old.webhook_secret
@@ -236,7 +242,7 @@ class FollowsApi:
             secret = (secret or self._context.entropy.token(24).hex()) if changes.webhook else ""
         for auth in new.logins.values():
             body.validate_auth(auth)
-        new = replace(new, limits=limits, webhook_secret=secret, routes=routes)
+        new = replace(new, limits=limits, webhook_secret=secret)
         rules.check(new)
         return new
 
@@ -298,6 +304,16 @@ class FollowsApi:
         return web.Response(status=202)
 
 
+def _with_routes(state: ClusterState, stack: str, changes: _Changes) -> StackSettings:
+    """Return the stack's settings after the request. Only a commit can remove a route of its file."""
+    old = stored.of(state, stack)
+    for address in map(address_to_remove, changes.remove_routes):
+        if address not in old.routes and address not in old.protections:
+            listed = ", ".join(old.routes) or "none"
+            raise HttpError(400, f"--route-rm: no route for {address} is stored; the stack has: {listed}")
+    return deployment.with_flags(state, stack, changes.add_routes, changes.remove_routes)
+
+
 def _preview_warnings(
     state: ClusterState, stack: str, changes: _Changes, settings: FollowSettings, heads: dict[str, str]
 ) -> Iterator[str]:
@@ -340,11 +356,6 @@ def _keys(repository: GitRepository) -> render.Json:
     return {"public_key": repository.public_key, "host_key": key and f"{kind} SHA256:{digest}"}
 
 
-def _routes(settings: FollowSettings) -> dict[str, str]:
-    """Return the service of each stored route, by address. Its options may have the hashes of passwords."""
-    return {address: service for address, (service, _) in stored_routes.by_address(settings.routes).items()}
-
-
 def _follow(state: ClusterState, follow: Follow) -> render.Json:
     origin = status.origin_of(state, follow)
     last = status.last_build(state, follow.id)
@@ -354,19 +365,16 @@ def _follow(state: ClusterState, follow: Follow) -> render.Json:
         "branch": follow.branch,
         "preview_of": follow.parent,
         "host": follow.host,
-        "routes": _routes(follow.settings or FollowSettings()),
+        "routes": stored.routed(stored.of(state, follow.id)),
         "state": status.outcome(state, follow),
         "summary": status.summary(state, follow),
         "polled_at": render.timestamp(origin.polled_at) if origin.polled_at else None,
         "error": origin.error,
         "overrides": [
-            {
-                "service": item.service,
-                "kind": item.kind,
-                "route": item.route,
-                "summary": overrides.describe(item),
-            }
-            for item in overrides.active(state, follow.id)
+            {"service": item.service, "kind": item.kind, "route": item.route, "summary": item.summary}
+            for item in deployment.listed(state, follow.id)
+            if item.kind in ("maintenance", "max-requests", "deny", "stopped", "suspended")
+            and not item.from_file
         ],
         "build": _build(state, last) if last else None,
     }

@@ -22,7 +22,9 @@ class Trial:
         new: FollowSettings,
         *,
         advice: str,
+        routed: dict[str, str] | None = None,
     ) -> None:
+        self._routed = routed
         self._ports = ports
         self._repository = repository
         self._state = state
@@ -52,6 +54,8 @@ class Trial:
         before, _ = variables.stored(self._old, previews=options.is_preview)
         erased = before.keys() - options.variables.keys() - set(options.env.removed)
         options = replace(options, erased={name: before[name] for name in erased})
+        if self._routed is not None and not options.is_preview:
+            options = replace(options, routed=self._routed)
         mask = Mask.of(self._state, follow, self._repository, settings)
         mask.keep_wording(await self._ports.wording(mask.secrets))
         try:

@@ -32,8 +32,8 @@ from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import optional_key_ids
 from swarmpy.features.stacks.plan.obstacles import Obstacles
-from swarmpy.features.stacks.plan.releases import overrides
 from swarmpy.features.stacks.plan.releases import steps as stored
+from swarmpy.features.stacks.plan.settings.stored import attached, differ
 from swarmpy.features.stacks.streams import (
     create_directory,
     inspect_sources,
@@ -50,7 +50,7 @@ from swarmpy.model.commands import RecordImage, ReviseFile, UpdateBuild
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, Unavailable
 from swarmpy.model.ids import random_id
 from swarmpy.model.images import canonical_name, repository_of
-from swarmpy.model.objects import Build, Image, Override, Release, User
+from swarmpy.model.objects import Build, Image, Release, StackSettings, User
 from swarmpy.model.specs import SECOND, compact_json, service_view
 from swarmpy.plan.access.masking import Mask
 from swarmpy.plan.access.ownership import Owner
@@ -102,8 +102,7 @@ class Deployment:
         self._waits_for = ""
         self._has_closed_ports = False
         self._memory = BuildMemory(site.leader, build.stack, site.promised_memory)
-        self._found_overrides: tuple[Override, ...] = ()
-        self._kept_overrides: tuple[Override, ...] = ()
+        self._stack_settings: StackSettings | None = None
 
     @property
     def _owner(self) -> Owner:
@@ -144,7 +143,6 @@ class Deployment:
             digests=self._digests,
             outcome=outcome,
             release=release,
-            overrides=self._found_overrides,
             has_closed_ports=self._has_closed_ports,
         )
         await self._leader.submit(command)
@@ -253,17 +251,15 @@ class Deployment:
         built = [section.names[0] for section in self._project.sections]
         try:
             stack = deployment.checked_stack(
-                self._leader.state, user, request, self._logins, obstacles, built
+                self._leader.state, user, request, self._logins, obstacles, built, self._build
             )
             survey = await inspect_sources(self._leader.open_stream, self._leader.state, stack)
             seed = random_id(self._leader.entropy.token)
             state = self._leader.state
-            self._found_overrides = overrides.active(state, stack.name)
-            self._kept_overrides = manual.surviving(state, stack)
-            stack = manual.respected(state, stack, self._build)
+            self._stack_settings = stack.settings
             steps = deployment.plan(state, stack, seed, survey, self._site.admit)
             steps = await with_external_volumes(self._leader.open_stream, state, stack, steps)
-            return manual.annotated(state, stack.name, steps, self._kept_overrides)
+            return manual.annotated(state, stack.name, steps)
         except stacks.StackError as error:
             self._mask.reveal(obstacles.grants)  # an admin must be able to copy them
             if error.kind == "stack":
@@ -335,6 +331,7 @@ class Deployment:
         if (
             is_proven
             and not rest
+            and not differ(self._leader.state, self._stack_settings)
             and (self._build.for_images or (last and last.commit == self._build.commit))
         ):
             await self._report("deployed")
@@ -348,11 +345,11 @@ class Deployment:
             message=deployment.release_message(self._build, self._project.subject),
             commit=self._build.commit,
             atomic=True,
-            overrides=self._kept_overrides,
             steps=encoded,
             variables=request.variables if len(request.variables) <= MAX_RECORDED else None,
             optional_keys=keys if len(keys) <= MAX_RECORDED else (),
         )
+        release = attached(self._leader.state, release, self._stack_settings)
         release = await with_route_check(
             self._leader.open_stream, self._leader.now(), self._leader.state, release
         )

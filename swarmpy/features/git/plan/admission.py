@@ -5,18 +5,18 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from swarmpy.features.git.plan import preview_grants, previews, settings, status, stored_routes, variables
+from swarmpy.features.git.plan import preview_grants, previews, settings, status, variables
 from swarmpy.features.stacks.plan import reading
-from swarmpy.features.stacks.plan.releases import execution, overrides
+from swarmpy.features.stacks.plan.releases import execution
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
+from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.features.users.plan.admission import check_stack_name
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
-from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
+from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SERVICE, USER
 from swarmpy.model.objects import Build, BuildState, Follow, Release, User
-from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.lookup.stacks import owned
@@ -60,8 +60,7 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
             repository = replace(old.repository, **keys)
         return [Put(replace(old, repository=repository), "deploy key")], c.Result(id=old.id)
     settings.check(command.settings)
-    old_routes = old.settings.routes if old.settings else {}
-    stored_routes.check_unclaimed(Owner(state, old.id), old_routes, command.settings.routes)
+    has_other_routes = _store_settings(ledger, old, command)
     user = _deployer(state, old.id)
     new = replace(old, repository=command.repository, settings=command.settings, user_id=user.id, error="")
     new = replace(new, branch=command.settings.branch, changed_at=now, requested_at=now)
@@ -83,9 +82,20 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
             ledger.apply(Put(item, "grants changed") for item in (grants, replace(preview, redeploy=True)))
         elif old.settings and old.settings.preview_variables != command.settings.preview_variables:
             ledger.apply([Put(replace(preview, redeploy=True), "variables changed")])
-        elif old_routes != command.settings.routes:
+        elif has_other_routes:
             ledger.apply([Put(replace(preview, redeploy=True), "routes changed")])
     return ledger.changes, c.Result(id=old.id)
+
+
+def _store_settings(ledger: Ledger, old: Follow, command: c.FollowStack) -> bool:
+    """Store what the command does to the stack's settings, and return whether it changes their routes."""
+    earlier = stored.of(ledger.state, old.id)
+    settings = command.stack_settings or earlier
+    if old.settings is None:  # the first commit ends a stop, as `stack deploy` does
+        settings = replace(settings, replicas={})
+    if settings != earlier:
+        ledger.apply(stored.put(ledger.state, settings))
+    return settings.routes != earlier.routes
 
 
 def _change_variables(now: int, state: ClusterState, command: c.ChangeVariables) -> Admitted:
@@ -148,6 +158,8 @@ def _forget(state: ClusterState, follow: Follow, kept: Follow | None = None) -> 
         keys.append(("user", follow.user_id))
     if follow.parent and follow.id in state.grants:
         keys.append(("grant", follow.id))
+    if not kept and follow.id in state.stack_settings and not owned(state, SERVICE, follow.id):
+        keys.append(("stack-setting", follow.id))
     cause = "stack unfollowed"
     last = Put(kept, cause) if kept else Delete("follow", follow.id, cause)
     return [*(Delete(kind, key, cause) for kind, key in keys), last]
@@ -331,8 +343,6 @@ def _update_build(
     elif command.outcome == "failed":
         ledger.apply([_ended(now, build, "failed", command.reason)])
     elif command.release is not None:
-        if overrides.active(state, follow.id) != command.overrides:
-            raise Unavailable("the stack was changed by hand meanwhile, so the commit is planned again")
         execution.start(ledger, replace(command.release, stack=follow.id, user_id=follow.user_id), admit)
         started = ledger.state.releases[command.release.id]
         previous = history.latest(state, follow.id)

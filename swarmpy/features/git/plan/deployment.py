@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.features.git.plan import paths, replacements
+from swarmpy.features.git.plan import manual, paths, replacements
 from swarmpy.features.stacks.plan import access
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import File, FileKind, render_step
@@ -131,6 +131,7 @@ def checked_stack(
     logins: dict[str, str],
     obstacles: Obstacles | None = None,
     built: Collection[str] = (),
+    build: Build | None = None,
 ) -> stacks.Stack:
     """Return the planner's input. What the files no longer have is pruned.
 
@@ -160,6 +161,11 @@ def checked_stack(
     obstacles = obstacles or Obstacles(name, request.locations)
     stack = paths.resolve(state, stack, obstacles)
     stack = replace(stack, replaced_sources=replacements.sources_to_inspect(state, stack))
+    try:
+        stack = manual.respected(state, stack, build) if build else stack
+    except stacks.StackError:
+        obstacles.check()  # the loader's message for a missing service says more
+        raise
     return access.prepare(state, user, stack, obstacles, built)
 
 

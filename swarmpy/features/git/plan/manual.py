@@ -1,4 +1,4 @@
-"""What a commit does to the manual changes of its stack: it keeps overrides, and reverts and names others."""
+"""What a commit does to the manual changes of its stack: it keeps settings, and reverts and names others."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -7,30 +7,19 @@ import msgspec
 
 from swarmpy.features.stacks.plan.deploy import Stack, Step
 from swarmpy.features.stacks.plan.deploy.diff import changed_paths
-from swarmpy.features.stacks.plan.releases import overrides, recording, run_once
+from swarmpy.features.stacks.plan.releases import recording, run_once
+from swarmpy.features.stacks.plan.settings import deployment, stored
 from swarmpy.model import compose_terms
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL
-from swarmpy.model.objects import Build, Override, Release, ReleaseSpec
+from swarmpy.model.objects import Build, Release, ReleaseSpec
 from swarmpy.model.specs import service_view
 from swarmpy.plan.declaration import Admitted
 from swarmpy.plan.releases import history, specs
+from swarmpy.plan.settings.specs import comparable, without_settings
 from swarmpy.state.cluster_state import ClusterState
-
-
-def surviving(state: ClusterState, stack: Stack) -> tuple[Override, ...]:
-    """Return the overrides that a commit does not end, by changing their setting or completing an import."""
-    active = overrides.active(state, stack.name)
-    carried = overrides.carried(active, (text for text, _ in stack.services))
-    kept = []
-    for item in active:
-        if item.kind == "stopped" and _gets_imported_volume(state, stack, item.service):
-            continue
-        if item in carried:
-            kept.append(item)
-    return tuple(kept)
 
 
 def _gets_imported_volume(state: ClusterState, stack: Stack, name: str) -> bool:
@@ -50,10 +39,16 @@ def _gets_imported_volume(state: ClusterState, stack: Stack, name: str) -> bool:
 
 
 def respected(state: ClusterState, stack: Stack, build: Build) -> Stack:
-    """Return a commit's stack with the overrides that survive it, and without undoing a rollback."""
-    kept = surviving(state, stack)
-    services = tuple((overrides.apply(text, kept), auth) for text, auth in stack.services)
-    return replace(stack, services=services, skipped_jobs=_skipped_jobs(state, stack, build))
+    """Return a commit's stack with its settings, and without undoing a rollback. Raises StackError."""
+    settings = stored.of(state, stack.name)
+    counts = {
+        name: count
+        for name, count in settings.replicas.items()
+        if not _gets_imported_volume(state, stack, name)
+    }
+    settings = msgspec.structs.replace(settings, replicas=counts)
+    stack = deployment.apply(state, stack, settings, "repeat" if build.head else "commit")
+    return replace(stack, skipped_jobs=_skipped_jobs(state, stack, build))
 
 
 def _skipped_jobs(state: ClusterState, stack: Stack, build: Build) -> frozenset[str]:
@@ -73,23 +68,14 @@ def _skipped_jobs(state: ClusterState, stack: Stack, build: Build) -> frozenset[
     return frozenset()
 
 
-def annotated(state: ClusterState, stack: str, steps: list[Step], kept: tuple[Override, ...]) -> list[Step]:
-    """Return a commit's steps with what they do to manual changes. No text has a value."""
-    ended = [item for item in overrides.active(state, stack) if item not in kept]
-    result = []
-    for step in steps:
-        if step.kind != "service":
-            result.append(step)
-            continue
-        notes = list(overrides.notes(step.name, kept))
-        notes += (
-            f"this commit replaces a manual change ({overrides.describe(item)})"
-            for item in ended
-            if item.service == step.name
-        )
-        warnings = (*step.warnings, *_reverted(state, stack, step))
-        result.append(replace(step, notes=(*step.notes, *notes), warnings=warnings))
-    return result
+def annotated(state: ClusterState, stack: str, steps: list[Step]) -> list[Step]:
+    """Return a commit's steps with the manual changes that they revert. No text has a value."""
+    return [
+        replace(step, warnings=(*step.warnings, *_reverted(state, stack, step)))
+        if step.kind == "service"
+        else step
+        for step in steps
+    ]
 
 
 def _reverted(state: ClusterState, stack: str, step: Step) -> Iterator[str]:
@@ -119,7 +105,7 @@ def _since_commit(state: ClusterState, stack: str) -> tuple[Release | None, list
     base = None
     manual: list[Release] = []
     for release in history.lineage(state, stack, past_deployments=True):
-        if overrides.is_pushed(state, release):
+        if history.is_pushed(state, release):
             return release, manual
         if release.restores:
             base = release
@@ -134,11 +120,14 @@ def _present(state: ClusterState, name: str) -> ReleaseSpec | None:
 
 
 def _departures(state: ClusterState, base: Release, declared: ReleaseSpec, actual: ReleaseSpec) -> set[str]:
-    """Return the fields in which a service differs from its file, apart from overrides."""
-    wanted = overrides.undo(specs.text_of(declared), base.overrides)
+    """Return the fields in which a service differs from its file, apart from settings."""
+    wanted = without_settings(specs.text_of(declared), stored.of_release(state, base))
+    settings = stored.of(state, base.stack)
     text = specs.text_of(actual)
-    text = overrides.undo(text, overrides.between(wanted, text))
-    return changed_paths(overrides.comparable(wanted), overrides.comparable(text))
+    paths = changed_paths(comparable(wanted), comparable(without_settings(text, settings)))
+    if settings.replicas.get(actual.name):
+        paths.add("Mode.Replicated.Replicas")
+    return paths
 
 
 def with_warning(
@@ -173,13 +162,13 @@ def _departs(before: ClusterState, after: ClusterState, stack: str, name: str) -
     new = _present(after, name)
     if declared is None or new is None:
         return declared is not new
-    paths = _departures(before, base, declared, new)
+    paths = _departures(after, base, declared, new)
     if old is not None:
         views = [service_view(specs.text_of(item)) for item in (old, new)]
         paths &= changed_paths(*views)
         for file in views[1].task_template.container.files:  # an external one keeps its new revision
-            stored = after.table(REGISTRY[file.kind]).get(file.id)
-            is_external = stored is not None and stored.view.labels.get(NAMESPACE_LABEL) != stack
+            found = after.table(REGISTRY[file.kind]).get(file.id)
+            is_external = found is not None and found.view.labels.get(NAMESPACE_LABEL) != stack
             if is_external and file.id not in before.table(REGISTRY[file.kind]):
                 return False
     return bool(paths)

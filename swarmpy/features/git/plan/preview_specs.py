@@ -77,9 +77,11 @@ def _move_routes(
         return route._replace(host=host, tls=tls[host], secret="", redirect=redirect)
 
     for spec, found in zip(services, listed, strict=True):
+        named = routes.lifts_of(spec["Labels"])
+        lifts = {moved(route).address: named[route.address] for route in found}
         spec["Labels"].pop(routes.LABEL, None)
         if found:
-            spec["Labels"][routes.LABEL] = routes.format_routes(map(moved, found))
+            spec["Labels"][routes.LABEL] = routes.format_routes(map(moved, found), lifts)
 
 
 def _replace_hosts(container: Json, hosts: Mapping[str, str]) -> None:

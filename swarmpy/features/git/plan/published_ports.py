@@ -4,6 +4,7 @@ from swarmpy.features.git.plan import status
 from swarmpy.features.git.plan.deployment import Json
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.ports import has_had_route, is_approved
+from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.specs import Port, compact_json, service_view
 from swarmpy.plan.access.fields import PORT_KINDS, Need, database_listener, needs_grant
@@ -15,8 +16,7 @@ MAX_LISTED = 4
 
 def has_route(owner: Owner, services: list[Json]) -> bool:
     """Return whether the stack has a stored route, or one in these specs."""
-    follow = owner.state.follows.get(owner.stack)
-    if follow and follow.settings and follow.settings.routes:
+    if any(one.service for one in stored.of(owner.state, owner.stack).routes.values()):
         return True
     return any(ROUTES_LABEL in spec.get("Labels", {}) for spec in services)
 

@@ -3,7 +3,6 @@
 That counts as a rollback, or else a change of variables would deploy the rejected image again.
 """
 
-from swarmpy.features.stacks.plan.releases import overrides
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.model.specs import service_view
 from swarmpy.plan.releases import history, specs
@@ -30,7 +29,7 @@ def find(state: ClusterState, stack: str) -> Release | None:
 def commit_of(state: ClusterState, release: Release) -> str:
     """Return the newest commit that gave the whole stack the specs of this release, or "" if none did."""
     for earlier in reversed(history.releases_of(state, release.stack)):
-        if earlier.specs == release.specs and overrides.is_pushed(state, earlier):
+        if earlier.specs == release.specs and history.is_pushed(state, earlier):
             return earlier.commit
     return ""
 

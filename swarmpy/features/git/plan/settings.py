@@ -2,7 +2,7 @@
 
 import re
 
-from swarmpy.features.git.plan import preview_grants, stored_routes
+from swarmpy.features.git.plan import preview_grants
 from swarmpy.features.git.plan.remotes import parse_url
 from swarmpy.model import codec
 from swarmpy.model.errors import InvalidArgument
@@ -47,7 +47,6 @@ def check(settings: FollowSettings) -> None:
     if not 1 <= settings.preview_limit <= MAX_PREVIEWS:
         raise InvalidArgument(f"invalid --preview-limit: use 1 to {MAX_PREVIEWS}")
     preview_grants.parse_common(settings.preview_grants)
-    stored_routes.check(settings.routes)
     if settings.previews:
         _check_domain(settings.preview_domain)
 

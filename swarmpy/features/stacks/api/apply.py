@@ -48,6 +48,8 @@ async def apply_as_release(
         check_idle(planned_on, release.stack)  # or the steps would miss what that release changed next
         if len(encoded) > stored.MAX_BYTES and release.atomic:
             raise InvalidArgument("it is too large for a release: split it, or deploy without --atomic")
+        if len(encoded) > stored.MAX_BYTES and release.settings and release.settings.routes:
+            raise InvalidArgument("it is too large for a release, which its routes' settings need: split it")
         control = context.unfiltered_control()
         is_rollback = release.source == "rollback"
         steps[:] = await with_snapshot(control, planned_on, steps, rollback=is_rollback)

@@ -23,10 +23,11 @@ from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_a
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan import ports, shared_networks
 from swarmpy.features.stacks.plan.deploy.model import optional_key_ids, render_step
+from swarmpy.features.stacks.plan.settings import deployment, stored
 from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files, with_layer_databases
 from swarmpy.model.bundles import is_plain_path
 from swarmpy.model.commands import CreateNetwork, RecordComposeReading
-from swarmpy.model.objects import Release, User
+from swarmpy.model.objects import Release
 from swarmpy.model.specs import (
     NetworkSpec,
     ServiceSpec,
@@ -37,7 +38,7 @@ from swarmpy.model.specs import (
 )
 from swarmpy.model.warning_keys import MAX_KEYS, about, warning_key
 from swarmpy.plan.access.admission import admit_step
-from swarmpy.plan.access.roles import DEPLOY
+from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
@@ -83,6 +84,9 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     """The names of the images that the client has yet to build and push."""
     read_as_compose: bool = False
     """Whether the client has read the files as Compose does, which later deployments must then do too."""
+    add_routes: tuple[str, ...] = ()
+    remove_routes: tuple[str, ...] = ()
+    """The values of `--route` and `--route-rm`."""
 
 
 class StacksApi:
@@ -108,17 +112,23 @@ class StacksApi:
             Route(
                 "POST", "/swarmpy/v1/stacks/{name}/check", self.check, DEPLOY, Target.STACK, audit=UNAUDITED
             ),
+            Route("GET", "/swarmpy/v1/stacks/{name}/settings", self.settings, READ, Target.STACK_OR_PREVIEW),
         ]
+
+    async def settings(self, request: web.Request) -> web.Response:
+        """List what operators have set on a stack."""
+        state = await self._context.control().read_state()
+        name = request.match_info["name"]
+        listed = [item._asdict() for item in deployment.listed(state, name)]
+        return render.json_response({"settings": listed, "routed": stored.routed(stored.of(state, name))})
 
     async def check(self, request: web.Request) -> web.Response:
         """Before a stack's images are built, report all that a deployer lacks, and prepare the release."""
         params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
-        stack = await self._read_stack(request, params)
-        if (user := restricted_user()) is not None:
-            try:
-                await self._prepare(user, stack, params)
-            except stacks.StackError as error:
-                return error_response(error, [])
+        try:
+            stack = await self._read_stack(request, params)
+        except stacks.StackError as error:
+            return error_response(error, [])
         control = self._context.unfiltered_control()
         state = await control.read_state()
         if stack.name not in self._copying:
@@ -131,26 +141,31 @@ class StacksApi:
         return render.json_response({"newly_exposed": exposed})
 
     async def _read_stack(self, request: web.Request, params: _DeployBody) -> stacks.Stack:
+        """Return the stack with its settings, and as its user may deploy it. Raises StackError."""
         stack = _stack(request.match_info["name"], params)
-        return ports.without_private(await self._context.unfiltered_control().read_state(), stack)
-
-    async def _prepare(self, user: User, stack: stacks.Stack, params: _DeployBody) -> stacks.Stack:
         state = await self._context.unfiltered_control().read_state()
+        user = restricted_user()
+        with plain_errors():
+            settings = deployment.with_flags(
+                state, stack.name, params.add_routes, params.remove_routes, is_admin=user is None
+            )
+        stack = ports.without_private(state, deployment.apply(state, stack, settings, "deploy"))
+        deployment.check_routes(state, stack, params.remove_routes)
+        if user is None:
+            return stack
         return access.prepare(state, user, stack, Obstacles(stack.name, params.locations), params.builds)
 
     async def deploy(self, request: web.Request) -> web.Response:
         """Validate all objects, then apply them unless ?plan=true. An error identifies the failing object."""
         dry_run = body.strict_flag(request, "plan")
         params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
-        stack = await self._read_stack(request, params)
+        try:
+            stack = await self._read_stack(request, params)
+        except stacks.StackError as error:
+            return error_response(error, [])
         number = None
         control = self._context.unfiltered_control()
         user = restricted_user()
-        if user is not None:
-            try:
-                stack = await self._prepare(user, stack, params)
-            except stacks.StackError as error:
-                return error_response(error, [])
         survey = await nodes.survey(
             control, await control.read_state(), stack, self._context.local.view().node_id
         )
@@ -174,7 +189,7 @@ class StacksApi:
                 changes = sum(step.command is not None or step.kind == "directory" for step in steps)
                 await audit(request, stack=stack.name, changes=changes)
                 await self._record_reading(stack.name, params)
-                number = await shielded(self._apply(state, stack.name, params, steps, applied))
+                number = await shielded(self._apply(state, stack, params, steps, applied))
                 await self._record_reading(stack.name, params)  # services created outside a release end it
         except stacks.StackError as error:
             return error_response(error, applied)
@@ -189,7 +204,7 @@ class StacksApi:
     async def _apply(
         self,
         state: ClusterState,
-        name: str,
+        stack: stacks.Stack,
         params: _DeployBody,
         steps: list[stacks.Step],
         applied: list[stacks.Step],
@@ -197,15 +212,20 @@ class StacksApi:
         """Apply the steps, and return the number of their release if they make one.
 
         A deployment that changes nothing is a release only if the last release did not succeed, or if it
-        lacks a variable that the last one had, or if it changes which `network_mode` is ignored.
+        lacks a variable that the last one had, or if it changes a setting or which `network_mode` is
+        ignored.
         """
+        name = stack.name
         last = history.latest(state, name)
         unproven = last is None or last.state == "failed" or (last.state == "running" and params.atomic)
         has_fewer = params.variables is not None and not params.variables.issuperset(
             history.variables_in_use(state, name) or ()
         )
         has_other_modes = shared_networks.differ(state, name, _optional_keys(params))
-        if not (unproven or has_fewer or has_other_modes or any(step.command for step in steps)):
+        has_changes = (
+            has_other_modes or stored.differ(state, stack.settings) or any(step.command for step in steps)
+        )
+        if not (unproven or has_fewer or has_changes):
             await apply(self._context, steps, applied)
             return None
         release = Release(
@@ -221,6 +241,7 @@ class StacksApi:
             optional_keys=_optional_keys(params),
             project_folders=_project_folders(params) if gate_is_open(state) else (),
         )
+        release = stored.attached(state, release, stack.settings)
         return await apply_as_release(self._context, state, release, steps, applied)
 
 

@@ -34,7 +34,12 @@ from swarmpy.features.stacks.cli import (
     report,
     variables,
 )
-from swarmpy.features.stacks.cli.handlers import check_may_change, list_stack_objects, validate_stack_name
+from swarmpy.features.stacks.cli.handlers import (
+    check_may_change,
+    list_stack_objects,
+    read_settings,
+    validate_stack_name,
+)
 from swarmpy.features.stacks.cli.report import Step
 from swarmpy.features.stacks.cli.request import describe_stack
 from swarmpy.features.stacks.cli.warning_log import WarningLog
@@ -78,7 +83,11 @@ def deploy(parsed: ParsedArgs) -> int:
     if resolve not in ("always", "changed", "never"):
         raise CommandError(f"invalid value {resolve!r} for --resolve-image: use always, changed or never")
     client = Client(parsed.host, timeout=RECREATE_TIMEOUT if parsed.get_bool("recreate") else DEPLOY_TIMEOUT)
-    project, stack, record, is_deployer = _load(client, name, parsed)
+    settings = read_settings(client, name)
+    flagged = [flag.partition("=")[0] for flag in parsed.get_list("route")]
+    project, stack, record, is_deployer = _load(
+        client, name, parsed, [*flagged, *settings["routed"].values()]
+    )
     shows_all = parsed.get_bool("all-warnings") or parsed.get_bool("plan")
     with WarningLog(() if shows_all else record["warnings"]) as log:
         unset = variables.missing(client, project, stack, record["variables"], parsed)
@@ -86,7 +95,7 @@ def deploy(parsed: ParsedArgs) -> int:
             log.add(warning)
         variables.check(unset, plan=parsed.get_bool("plan"))
         if parsed.get_bool("build") and (is_deployer or not parsed.get_bool("plan")):
-            exposed = deployer.check(client, project, name, stack)
+            exposed = deployer.check(client, project, name, stack, _route_fields(parsed))
             if not parsed.get_bool("plan"):
                 private_files.check(project, name, exposed)
         if branch := followed.by_stack(client).get(name, {}).get("branch"):
@@ -105,7 +114,10 @@ def deploy(parsed: ParsedArgs) -> int:
                 releases.wait_atomic(client, name, release, log, quiet=parsed.get_bool("quiet"))
             elif not parsed.get_bool("detach"):
                 _wait(client, name, release, steps, known, log, quiet=parsed.get_bool("quiet"))
-    if routed := {spec["Name"] for spec in stack.services if spec.get("Labels", {}).get(ROUTES_LABEL)}:
+    routed = {spec["Name"] for spec in stack.services if spec.get("Labels", {}).get(ROUTES_LABEL)}
+    routed.update(f"{name}_{key}" for key in flagged)
+    routed.update(item["service"] for item in settings["settings"] if item["kind"] == "route")
+    if routed:
         urls.print_urls(client, routed, wait=not parsed.get_bool("detach"))
     if unchecked:
         raise CommandError(f"{_describe_unchecked(unchecked)}\nThe rest of the stack was applied.")
@@ -120,7 +132,7 @@ def _describe_unchecked(images: list[str]) -> str:
 
 
 def _load(
-    client: Client, name: str, parsed: ParsedArgs
+    client: Client, name: str, parsed: ParsedArgs, routed: list[str]
 ) -> tuple[compose.Project, compose.Stack, dict[str, Any], bool]:
     """Return the project, its specs, the stack's history, and whether the user builds as a deployer.
 
@@ -140,7 +152,7 @@ def _load(
         project = files.load(problems, files.syntax_for(client, record.get("reading", "")))
         if is_deployer := deployer.builds_as_deployer(client, project):
             deployer.name_images(client, project, name, builds=parsed.get_bool("build"))
-        stack = compose.convert(project, name)
+        stack = compose.convert(project, name, routed)
     return project, stack, record, is_deployer
 
 
@@ -299,13 +311,22 @@ def _request(
     return {
         **describe_stack(project, name, stack),
         "RegistryAuth": auth,
-        "Prune": parsed.get_bool("prune"),
+        **_route_fields(parsed),
         "PruneFiles": parsed.get_bool("prune"),
         "Recreate": parsed.get_bool("recreate"),
         "Atomic": parsed.get_bool("atomic"),
         "Message": parsed.get_str("message"),
         "ReadAsCompose": project.is_read_as_compose,
         **_origin(project, parsed),
+    }
+
+
+def _route_fields(parsed: ParsedArgs) -> dict[str, Any]:
+    """Return the fields of the request that decide which routes the stack keeps."""
+    return {
+        "Prune": parsed.get_bool("prune"),
+        "AddRoutes": parsed.get_list("route"),
+        "RemoveRoutes": parsed.get_list("route-rm"),
     }
 
 

@@ -1,6 +1,7 @@
 """What `stack deploy` does first for a deployer whose file has `build` sections."""
 
 from contextlib import suppress
+from typing import Any
 
 from swarmpy import compose
 from swarmpy.cli.parser.definitions import CommandError
@@ -38,14 +39,16 @@ def name_images(client: Client, project: compose.Project, stack: str, *, builds:
     image_names.use_own_names(project.model, stack, is_wanted)
 
 
-def check(client: Client, project: compose.Project, name: str, stack: compose.Stack) -> list[str]:
+def check(
+    client: Client, project: compose.Project, name: str, stack: compose.Stack, fields: dict[str, Any]
+) -> list[str]:
     """Before a build, raise CommandError for all that the stack lacks. The daemon prepares the release.
 
     Return the names of the new services that are going to publish a port.
     """
     request = describe_stack(project, name, stack) | {"Builds": sorted(built_images.buildable(project, name))}
     try:
-        reply = client.call("POST", f"/swarmpy/v1/stacks/{name}/check", request)
+        reply = client.call("POST", f"/swarmpy/v1/stacks/{name}/check", request | fields)
     except ApiError as error:
         if "kind" not in error.details:
             raise

@@ -1,4 +1,4 @@
-"""`swarmpy stack ls | ps | services | rm`. As in Swarm, a stack is the set of objects with its label."""
+"""`swarmpy stack ls | ps | services | settings | rm`. As in Swarm, a stack is the objects with its label."""
 
 import re
 import time
@@ -101,6 +101,31 @@ def services(parsed: ParsedArgs) -> int:
     return 0
 
 
+def read_settings(client: Client, name: str) -> dict[str, Any]:
+    """Return a stack's settings, or none if the request fails. The command's own then reports why."""
+    try:
+        return dict(client.get(f"/swarmpy/v1/stacks/{name}/settings"))
+    except CommandError:
+        return {"settings": [], "routed": {}}
+
+
+def settings(parsed: ParsedArgs) -> int:
+    """List a stack's settings."""
+    name = validate_stack_name(parsed.args[0])
+    headers = {"Service": "SERVICE", "Setting": "SETTING", "Origin": "SET BY", "Command": "TO END IT"}
+    rows = [
+        {
+            "Service": escape_control(item["service"]),
+            "Setting": escape_control(item["summary"]),
+            "Origin": "an earlier file" if item["from_file"] else "a command",
+            "Command": escape_control(item["command"]),
+        }
+        for item in Client(parsed.host).get(f"/swarmpy/v1/stacks/{name}/settings")["settings"]
+    ]
+    print_list(rows, headers, tuple(headers), format_=parsed.get_str("format"), quiet=False)
+    return 0
+
+
 def remove(parsed: ParsedArgs) -> int:
     """Remove stacks, continuing after failures, and wait until their tasks have stopped."""
     client = Client(parsed.host)
@@ -112,6 +137,7 @@ def remove(parsed: ParsedArgs) -> int:
             kind: list_stack_objects(client, name, f"/{kind}s") for kind in ("service", "secret", "config")
         }
         objects["network"] = list_stack_objects(client, name, "/networks", [("scope", "swarm")])
+        earlier = read_settings(client, name)["settings"]
         if not followed.forget(client, name) and not any(objects.values()):
             warn(f"Nothing found in stack: {name}")
         for kind, items in objects.items():
@@ -124,6 +150,7 @@ def remove(parsed: ParsedArgs) -> int:
                 except ApiError as error:
                     if error.status != 404:
                         failures.append(f"cannot remove {kind} {object_name}: {error.message}")
+        _report_deleted_settings(client, name, earlier)
     for name in sorted(followed.by_stack(client).keys() & names):
         warn(f"Warning: the next commit deploys {name} again, unless you run 'swarmpy stack unfollow {name}'")
     if not parsed.get_bool("detach") and not failures:
@@ -133,6 +160,16 @@ def remove(parsed: ParsedArgs) -> int:
     if failures:
         raise CommandError("\n".join(failures))
     return 0
+
+
+def _report_deleted_settings(client: Client, name: str, earlier: list[dict[str, Any]]) -> None:
+    """A stack with a repository keeps those of its routes."""
+    if not earlier:
+        return
+    left = {item["summary"] for item in read_settings(client, name)["settings"]}
+    for item in earlier:
+        if item["summary"] not in left:
+            echo(escape_control(f"Removing setting: {item['summary']}"))
 
 
 def _wait_until_stopped(client: Client, name: str) -> None:

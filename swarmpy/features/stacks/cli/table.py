@@ -53,6 +53,8 @@ _DEPLOY_FLAGS = (
         default="always",
     ),
     _REVEAL,
+    Flag("route", LIST, "Store a route as SERVICE=ROUTE; it replaces the service's own in every release"),
+    Flag("route-rm", LIST, "Remove the route with this HOST[/PATH], and its settings"),
     Flag("with-registry-auth", BOOL, "Send registry authentication details to the nodes"),
 )
 _SKIP_INTERPOLATION = Flag("skip-interpolation", BOOL, "Merge the files without substituting variables")
@@ -163,6 +165,15 @@ GROUP = CommandGroup(
                     "swarmpy stack rollback --data --plan --to 3 shop"
                 ),
             },
+        ),
+        Command(
+            "settings",
+            "List what was set on a stack by flags and by hand, and how to end each setting",
+            "swarmpy.features.stacks.cli.handlers:settings",
+            args="STACK",
+            count=(1, 1),
+            flags=(FORMAT,),
+            completes="stack",
         ),
         Command(
             "services",

@@ -36,20 +36,25 @@ def has_had_route(owner: Owner) -> bool:
 def without_private(state: ClusterState, stack: Stack) -> Stack:
     """Return the stack of a `stack deploy` without the new ports that would expose something private.
 
-    Without a route, ports are the only way in, so only those of databases are left out. A followed stack
-    leaves out more. In both, removing the last route opens no port.
+    Without a route, ports are the only way in, so only those of databases are left out. After `--route`,
+    all are, as for a commit. Removing the last route opens no port.
     """
     owner = Owner(state, stack.name)
+    closes_all = stack.settings is not None and stack.settings.closes_ports
     is_routed = any(service_view(text).routes for text, _ in stack.services) or has_had_route(owner)
     services = []
-    remarks = {}
+    remarks = dict(stack.remarks)
     for text, auth in stack.services:
         view = service_view(text)
         spec = parse_spec(text)
         warnings = []
         for index, port in reversed(list(enumerate(view.ports))):
             harm = _harm(view, port, stack.optional.get(view.name, OptionalKeys()), is_routed=is_routed)
-            if harm and not port.host_ip and not is_approved(owner, view.name, port):
+            if port.host_ip:
+                harm = ""
+            if closes_all and not harm:
+                harm = "open the stack beside the route that --route gave it"
+            if harm and not is_approved(owner, view.name, port):
                 del spec["EndpointSpec"]["Ports"][index]
                 warnings.append(
                     f"port {port.published_port or port.target_port} is not published, as it would {harm}. "
@@ -57,7 +62,7 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
                     "deploy again"
                 )
         if warnings:
-            remarks[view.name] = Remarks(warnings=tuple(reversed(warnings)))
+            remarks[view.name] = remarks.get(view.name, Remarks()).extended(warnings=reversed(warnings))
         services.append((compact_json(spec) if warnings else text, auth))
     return replace(stack, services=tuple(services), remarks=remarks)
 

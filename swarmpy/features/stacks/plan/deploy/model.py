@@ -1,7 +1,7 @@
 """The input and output of the stack planner."""
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Literal
 
@@ -13,7 +13,7 @@ from swarmpy.model.bundles import Entry
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels.dependencies import MAX_DEPENDENCIES
 from swarmpy.model.limits import MAX_ALIASES
-from swarmpy.model.objects import User
+from swarmpy.model.objects import StackSettings, User
 from swarmpy.model.specs.base import UInt32
 from swarmpy.model.streams.bind_sources import Source
 
@@ -82,6 +82,10 @@ class Remarks:
     notes: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
 
+    def extended(self, *, notes: Iterable[str] = (), warnings: Iterable[str] = ()) -> Remarks:
+        """Return these remarks, followed by others."""
+        return Remarks((*self.notes, *notes), (*self.warnings, *warnings))
+
 
 @dataclass(frozen=True, slots=True)
 class Stack:
@@ -115,6 +119,8 @@ class Stack:
     """Where a deployer's Compose files define the objects; see `Obstacles`."""
     skipped_jobs: frozenset[str] = frozenset()
     """The services that a rollback has left as they were. They do not run, and none waits for them."""
+    settings: StackSettings | None = None
+    """The settings that `services` include, as the release leaves them."""
 
 
 @dataclass(frozen=True, slots=True)

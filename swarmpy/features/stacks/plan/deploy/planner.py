@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.deploy import binds, files, inherited, networks, recreate, routes, services
+from swarmpy.features.stacks.plan.deploy import binds, files, inherited, networks, recreate, services
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import Stack, StackError, Step, Survey
 from swarmpy.model import commands as c
@@ -53,7 +53,6 @@ def _plan(
     for file in stack.files:
         files.ensure(draft, file, names)
     services.deploy(draft, bound.placements)
-    routes.review(draft, state)
     files.prune(draft, state)
     networks.list_leftovers(draft)
     if not stack.prune:

@@ -10,6 +10,7 @@ from swarmpy.features.stacks.plan.deploy import StackError
 from swarmpy.features.stacks.plan.releases import rollback, route_verdict, steps
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.stacks.plan.releases.steps import StoredStep
+from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model import codec
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
@@ -43,7 +44,9 @@ def check_idle(state: ClusterState, stack: str) -> None:
 def start(ledger: Ledger, release: Release, admit: AdmitStep, follows: int | None = None) -> None:
     """Number a release and apply its first steps. Raises ClusterError if one of those is rejected."""
     check_idle(ledger.state, release.stack)
+    settings = stored.put(ledger.state, release.settings) if release.settings else []
     number = ledger.close_latest(release.stack)
+    ledger.apply(settings)
     if follows not in (None, number):
         raise FailedPrecondition(
             f"stack {release.stack} has changed meanwhile: see 'swarmpy stack history {release.stack}'"

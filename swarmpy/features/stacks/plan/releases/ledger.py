@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.releases import progress, retention, run_once
 from swarmpy.features.stacks.plan.releases.steps import MAX_BYTES
+from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import NETWORK
 from swarmpy.model.lifecycle import TaskState
@@ -48,6 +49,8 @@ class Ledger:
         A stack without history is recorded as it is. A failed release whose services have recovered since
         counts as successful.
         """
+        if stack not in self.state.stack_settings:  # its migration needs releases that may expire
+            self.apply(stored.put(self.state, stored.of(self.state, stack)))
         if (last := history.latest(self.state, stack)) is None:
             if not (found := self.stack_specs(stack)):
                 return 0
@@ -119,9 +122,10 @@ class Ledger:
         self.apply(
             Put(spec, "release") for spec in found if spec.id not in known or known[spec.id].auth != spec.auth
         )
-        stored = self.put(replace(release, specs=tuple(sorted(spec.id for spec in found))))
+        keys = tuple(sorted(spec.id for spec in found))
+        result = self.put(replace(release, specs=keys, settings=self.state.stack_settings.get(release.stack)))
         self._expire(release.stack, set(release.specs))
-        return stored
+        return result
 
     def _expire(self, stack: str, unused: set[str]) -> None:
         self.apply(history.drop(self.state, stack, retention.expired(self.state, stack), unused))

@@ -4,6 +4,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.stacks.plan.route_check import baseline
+from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition
@@ -22,7 +23,7 @@ RECORDED = (c.CreateService, c.UpdateService, c.RemoveService, c.ReviseFile)
 def record(now: int, state: ClusterState, changes: list[Change], caller: Caller | None) -> list[Change]:
     """Return a command's changes, with those to the history of each stack that it affects.
 
-    A stack ends with its last service, and so does its history.
+    A stack ends with its last service, and so do its history and its settings.
     """
     if not (changed := changed_services(state, changes)):
         return changes
@@ -33,6 +34,7 @@ def record(now: int, state: ClusterState, changes: list[Change], caller: Caller 
         if not any(history.stack_of(item) == stack for item in ledger.state.services.rows.values()):
             _check_not_mixed(state, stack)
             ledger.apply(history.drop(ledger.state, stack, history.releases_of(ledger.state, stack), set()))
+            ledger.apply(stored.after_removal(ledger.state, stack))
         elif release is not None:
             is_update = any(_is_update(state, ledger.state, name) for name in changed[stack])
             _store(ledger, _judged(ledger, release, changed[stack]) if is_update else release, changed[stack])

@@ -2,8 +2,10 @@
 
 from itertools import pairwise
 
-from swarmpy.features.stacks.plan.releases import overrides, rollback
+from swarmpy.features.stacks.plan.releases import rollback
+from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model.objects import Release
+from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.releases import data, history
 from swarmpy.state.cluster_state import ClusterState
 
@@ -11,7 +13,7 @@ from swarmpy.state.cluster_state import ClusterState
 def is_empty(state: ClusterState, release: Release) -> bool:
     """Return whether the release is that of a commit that changed nothing. It only records what runs."""
     has_steps = release.applied or release.steps
-    return overrides.is_pushed(state, release) and not has_steps and release.state in ("running", "succeeded")
+    return history.is_pushed(state, release) and not has_steps and release.state in ("running", "succeeded")
 
 
 def expired(state: ClusterState, stack: str) -> list[Release]:
@@ -34,7 +36,7 @@ def expired(state: ClusterState, stack: str) -> list[Release]:
 
 
 def _needed(state: ClusterState, releases: list[Release]) -> set[str]:
-    """Return the IDs of the releases that a rollback would return to, and of the baselines of overrides."""
+    """Return the IDs of the releases that a rollback would return to, and of the commits before them."""
     latest = releases[-1]
     automatic = history.last_successful(state, latest.stack, latest.number)
     targets = [automatic, rollback.default_target(state, latest)]
@@ -43,5 +45,5 @@ def _needed(state: ClusterState, releases: list[Release]) -> set[str]:
     if first := data.unrepaired_failure(state, latest.stack):
         targets += [first, data.predecessor(state, first)]
     kept = [latest, *filter(None, targets)]
-    baselines = [overrides.baseline(state, item) for item in kept]
+    baselines = [stored.baseline(state, item) for item in kept if is_followed(state, latest.stack)]
     return {item.id for item in (*kept, *baselines) if item}

@@ -3,18 +3,19 @@
 from collections.abc import Collection
 from dataclasses import replace
 
-import msgspec
+from msgspec.structs import replace as replace_fields
 
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, networks, services
 from swarmpy.features.stacks.plan.deploy.diff import changed_paths
 from swarmpy.features.stacks.plan.deploy.draft import Draft
-from swarmpy.features.stacks.plan.deploy.model import Remarks
-from swarmpy.features.stacks.plan.releases import overrides, restrictions, run_once
+from swarmpy.features.stacks.plan.releases import run_once
+from swarmpy.features.stacks.plan.settings import deployment, report, stored
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import REGISTRY, SERVICE
 from swarmpy.model.labels import dependencies
-from swarmpy.model.objects import Override, Release, ReleaseSpec, Service, User
+from swarmpy.model.labels.routes import PROTECTIONS
+from swarmpy.model.objects import Release, ReleaseSpec, RouteSetting, Service, StackSettings, User
 from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.admission.network import without_removed
 from swarmpy.plan.canary.status import wants_canary
@@ -22,8 +23,10 @@ from swarmpy.plan.declaration import AdmitStep
 from swarmpy.plan.lookup.stacks import is_followed, owned
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.releases.data import is_unscheduled_job
+from swarmpy.plan.settings.specs import comparable, with_listeners, without_settings
 from swarmpy.plan.volume_lifecycle.image_volumes import unkept_paths
 from swarmpy.plan.volumes.mounts import is_disposable
+from swarmpy.state.changes import Delete
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -95,49 +98,89 @@ def _differs(state: ClusterState, target: Release, current: Release, *, with_job
     added = (service_view(text) for name, text in new.items() if name not in old)
     if any(with_jobs or not is_unscheduled_job(spec) for spec in added):
         return True
-    # A route that is added again for its maintenance page often loses its other options.
-    manual = (item for release in (target, current) for item in overrides.of_release(state, release))
-    ignored = {item.route for item in manual if item.kind == "maintenance"}
     return any(
-        name not in new
-        or changed_paths(overrides.comparable(text, ignored), overrides.comparable(new[name], ignored))
+        name not in new or changed_paths(comparable(text), comparable(new[name]))
         for name, text in old.items()
         if with_jobs or not run_once.runs_once(state, target, service_view(text))
     )
 
 
 def _declared(state: ClusterState, release: Release, leave_out: tuple[str, ...] = ()) -> dict[str, str]:
-    """Return a release's specs by name, without the overrides of its time. `leave_out` has IDs of specs."""
-    found = overrides.of_release(state, release)
+    """Return a release's specs by name, without the settings of its time. `leave_out` has IDs of specs."""
+    settings = stored.of_release(state, release)
     wanted = set(release.specs).difference(leave_out)
     kept = history.specs_of(state, release).values()
-    return {spec.name: overrides.undo(specs.text_of(spec), found) for spec in kept if spec.id in wanted}
+    return {spec.name: without_settings(specs.text_of(spec), settings) for spec in kept if spec.id in wanted}
 
 
-def kept_overrides(state: ClusterState, target: Release) -> tuple[Override, ...]:
-    """Return the overrides after a rollback: the present ones, or those from before a failed commit."""
-    last = history.latest(state, target.stack)
-    before = None
-    if last is not None and last.state == "failed" and last.atomic:
-        before = last.number
-    return overrides.carried(overrides.active(state, target.stack, before), _declared(state, target).values())
+def _settings_for(state: ClusterState, target: Release) -> StackSettings:
+    """Return the settings for a rollback: the present ones, and those that a failed atomic release ended.
+
+    A count that was set by hand stays too, unless the rollback goes to a release of the operator's choice.
+    """
+    settings = stored.of(state, target.stack)
+    *earlier, last = history.releases_of(state, target.stack)
+    previous = next((one for one in reversed(earlier) if one.specs), None)
+    if last.state == "failed" and last.atomic and previous:
+        before = stored.of_release(state, previous)
+        given = dict(settings.routes)
+        for address, old in before.routes.items():
+            if address in given or not old.service:
+                new = given.get(address, RouteSetting())
+                ended = {key: one for key, one in old.options.items() if key not in PROTECTIONS}
+                given[address] = new if new.replaces else replace_fields(new, options=ended | new.options)
+        given = {address: one for address, one in given.items() if one != RouteSetting()}
+        return replace_fields(settings, routes=given, replicas=before.replicas, suspended=before.suspended)
+    default = default_target(state, last)
+    if default is not None and default.number == target.number:
+        return settings
+    counts = {name: count for name, count in stored.of_release(state, target).replicas.items() if count}
+    stops = {name: count for name, count in settings.replicas.items() if not count}
+    return replace_fields(settings, replicas=counts | stops)
+
+
+def _with_settings(state: ClusterState, target: Release, stack: Stack) -> Stack:
+    """Return the stack with its settings. A flag's route goes back to a service that was renamed since."""
+    settings = _settings_for(state, target)
+    actual = {name: specs.text_of(one) for name, one in history.specs_of(state, target).items()}
+    holders = {route.address: name for name, text in actual.items() for route in service_view(text).routes}
+    given = dict(settings.routes)
+    for address, setting in settings.routes.items():
+        if setting.service and setting.service not in actual and address in holders:
+            given[address] = replace_fields(setting, service=holders[address])
+    kept = {one.service for one in given.values()}
+    gone = [one.id for one in owned(state, SERVICE, stack.name) if one.name not in {*actual, *kept}]
+    without = state.with_changes(Delete("service", key) for key in gone)
+    stack = deployment.apply(without, stack, replace_fields(settings, routes=given), "rollback")
+    assert stack.settings is not None
+    remarks = dict(stack.remarks)
+    services = []
+    for text, auth in stack.services:
+        view = service_view(text)
+        services.append((with_listeners(text, actual[view.name]), auth))
+        if present := state.service_named(view.name):
+            warnings = report.returned_values(present.requested.view, view)
+            remarks[view.name] = remarks[view.name].extended(warnings=warnings)
+    settings = replace_fields(stack.settings, routes=settings.routes)
+    return replace(stack, services=tuple(services), settings=settings, remarks=remarks)
 
 
 def release_for(state: ClusterState, target: Release, key: str, message: str) -> Release:
-    """Return the release, without its steps, that rolls the stack back to `target`."""
-    return Release(
+    """Return the release, without its steps, that rolls the stack back to `target`. Raises StackError."""
+    release = Release(
         id=key,
         stack=target.stack,
         source="rollback",
         message=message,
         restores=target.number,
-        overrides=kept_overrides(state, target),
         commit=target.commit,
         dirty=target.dirty,
     )
+    stack = Stack(target.stack, services=tuple((text, "") for text in _declared(state, target).values()))
+    return stored.attached(state, release, _with_settings(state, target, stack).settings)
 
 
-def plan(  # noqa: PLR0913  the options are keywords
+def plan(
     now: int,
     state: ClusterState,
     target: Release,
@@ -145,7 +188,6 @@ def plan(  # noqa: PLR0913  the options are keywords
     *,
     admit: AdmitStep,
     run_jobs: bool = False,
-    with_data: bool = False,
     user: User | None = None,
     leave: Collection[str] = (),
 ) -> list[Step]:
@@ -154,22 +196,15 @@ def plan(  # noqa: PLR0913  the options are keywords
     The services in `leave` stay as they are, and none waits for them.
     """
     kept = history.specs_of(state, target)
-    manual = kept_overrides(state, target)
-    texts = {name: overrides.apply(text, manual) for name, text in _declared(state, target).items()}
+    texts = _declared(state, target)
     skipped = {
         name
         for name, text in texts.items()
         if not run_jobs and run_once.runs_once(state, target, service_view(text))
     }
     restored = {name: text for name, text in texts.items() if name not in skipped and name not in leave}
-    notes: dict[str, list[str]] = {}
-    if with_data or not _undoes_one_manual_change(state, target):
-        restored, notes = restrictions.keep(state, target.stack, restored)
     wanted = tuple((text, _auth(state, kept[name])) for name, text in restored.items())
-    remarks = {
-        name: Remarks(notes=(*overrides.notes(name, manual), *notes.get(name, ()))) for name in restored
-    }
-    stack = Stack(target.stack, services=wanted, exact_files=True, user=user, remarks=remarks)
+    stack = _with_settings(state, target, Stack(target.stack, services=wanted, exact_files=True, user=user))
     draft = Draft(now, without_removed(state), stack, seed, admit)
     for service in owned(state, SERVICE, target.stack):
         if service.name not in kept:
@@ -190,12 +225,6 @@ def plan(  # noqa: PLR0913  the options are keywords
     return [_finish(state, step, restored.get(step.name, ""), untouched) for step in draft.steps]
 
 
-def _undoes_one_manual_change(state: ClusterState, target: Release) -> bool:
-    """Such a rollback may be meant to lift a restriction that locks out the wrong people."""
-    later = (one for one in history.releases_of(state, target.stack) if one.number > target.number)
-    return [one.source for one in later] == ["api"]
-
-
 def _auth(state: ClusterState, kept: ReleaseSpec) -> str:
     """Return the credentials to set. The service's present ones stay if they are for the same registry or
     account, because the old ones may have expired.
@@ -213,6 +242,12 @@ def _remove(draft: Draft, service: Service, *, run_jobs: bool) -> None:
     if is_unscheduled_job(service.view) and not run_jobs:
         note = "the job was added later, and is left as it is"
         draft.add(Step("service", service.name, "keep", service.id, notes=(note,)))
+    elif address := _only_holder(draft.stack, service):
+        message = (
+            f"was added later and keeps running, because a flag gave it the route {address}: "
+            f"'swarmpy service rm {service.name}' removes it"
+        )
+        draft.add(Step("service", service.name, "leave", service.id, remaining=(message,)))
     elif anonymous or any(map(unkept_paths, draft.state.tasks_of(service.id))):
         message = (
             "was added later and keeps running, because its anonymous volume would be deleted: "
@@ -221,6 +256,15 @@ def _remove(draft: Draft, service: Service, *, run_jobs: bool) -> None:
         draft.add(Step("service", service.name, "leave", service.id, remaining=(message,)))
     else:
         draft.admit("service", service.name, "remove", c.RemoveService(service=service.id))
+
+
+def _only_holder(stack: Stack, service: Service) -> str:
+    """Return the address of a route that a flag gave the service, and that no restored service gets."""
+    restored = {route.address for text, _ in stack.services for route in service_view(text).routes}
+    given = stack.settings.routes if stack.settings else {}
+    return next(
+        (key for key, one in given.items() if one.service == service.name and key not in restored), ""
+    )
 
 
 def _check_restorable(draft: Draft, target: Release, spec: ServiceSpec) -> None:
@@ -244,7 +288,7 @@ def _finish(state: ClusterState, step: Step, text: str, untouched: set[str]) -> 
         return step
     spec = service_view(text)
     if isinstance(step.command, c.UpdateService) and wants_canary(spec):
-        step = replace(step, command=msgspec.structs.replace(step.command, skip_canary=True))
+        step = replace(step, command=replace_fields(step.command, skip_canary=True))
     if not untouched.isdisjoint(dependencies.from_labels(spec.labels)):
         step = replace(step, ignores_dependencies=True)
     image = spec.task_template.container.image

@@ -1,0 +1,1 @@
+"""A stack's settings: how operators change them, and what a deployment says about them."""

@@ -1,0 +1,171 @@
+"""Applies a stack's settings to a deployment or a rollback, and adds what they do to its output."""
+
+import dataclasses
+from collections.abc import Collection, Iterable, Iterator, Mapping
+
+from msgspec.structs import replace
+
+from swarmpy.features.stacks.plan.deploy.model import Remarks, Stack, StackError
+from swarmpy.features.stacks.plan.settings import changes, report, stored
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.labels import routes
+from swarmpy.model.objects import StackSettings
+from swarmpy.model.specs import ServiceSpec, service_view
+from swarmpy.plan.levels import require_gate
+from swarmpy.plan.lookup.routes import taken
+from swarmpy.plan.lookup.stacks import is_followed
+from swarmpy.plan.releases import route_protection
+from swarmpy.plan.settings import specs
+from swarmpy.plan.settings.routes import NO_SETTING, Merge, by_address, options
+from swarmpy.state.cluster_state import ClusterState
+
+
+def listed(state: ClusterState, stack: str) -> list[report.Item]:
+    """Return a stack's settings as they are shown."""
+    running = specs.running_specs(state, stack)
+    return report.items(stored.of(state, stack), running, is_followed=is_followed(state, stack))
+
+
+def with_flags(
+    state: ClusterState, stack: str, added: Iterable[str], removed: Collection[str], *, is_admin: bool = True
+) -> StackSettings:
+    """Return a stack's settings after `--route` and `--route-rm`. Raises ClusterError."""
+    settings = stored.of(state, stack)
+    given = [(f"{stack}_{key}", text) for key, texts in map(changes.parse, added) for text in texts]
+    addresses = set(map(changes.address_to_remove, removed))
+    if not given and not addresses:
+        return settings
+    require_gate(state, "--route and --route-rm")
+    running = specs.running_specs(state, stack)
+    known = {*settings.routes, *settings.protections}
+    known.update(route.address for spec in running.values() for route in spec.routes)
+    if unknown := addresses - known:
+        present = ", ".join(sorted(known)) or "none"
+        raise InvalidArgument(f"--route-rm: {min(unknown)} is no route of stack {stack}; it has: {present}")
+    for flag in removed:
+        key = flag.partition(",")[0].rpartition("=")[0]
+        setting = settings.routes.get(changes.address_to_remove(flag), NO_SETTING)
+        if key and setting.service not in ("", f"{stack}_{key}"):
+            raise InvalidArgument(f"--route-rm: that route leads to service {setting.service}, not to {key}")
+    settings = changes.with_routes(changes.without_routes(settings, addresses), given)
+    _check_certificates(settings, {routes.parse_route(text).host for _, text in given})
+    if is_admin:  # a deployer must not learn another stack's routes, and admission refuses a conflict too
+        for address in (routes.parse_route(text).address for _, text in given):
+            if address not in known:
+                settings = _taking_over(state, settings, address)
+    return settings
+
+
+def _check_certificates(settings: StackSettings, hosts: set[str]) -> None:
+    """Refuse at once what would fail every commit."""
+    for host in sorted(hosts):
+        given = (
+            one for key, one in settings.routes.items() if one.replaces and key.partition("/")[0] == host
+        )
+        if len({one.options.get("tls") for one in given}) > 1:
+            raise InvalidArgument(
+                f"invalid --route: the routes of {host} differ in tls: a host has one certificate"
+            )
+
+
+def _taking_over(state: ClusterState, settings: StackSettings, address: str) -> StackSettings:
+    """Give a route with `after` the restrictions of the one that it takes over. Raises AlreadyExists if it
+    conflicts with another stack's, because it would then fail every commit.
+    """
+    setting = settings.routes[address]
+    for service in state.services:
+        for route in (one for one in service.requested.view.routes if one.address == address):
+            if setting.options.get("after") != (service.name,):
+                raise taken(address, service.name)
+            inherited = {key: values for key, values in options(route).items() if key in routes.RESTRICTIONS}
+            setting = replace(setting, options=inherited | setting.options)
+    return replace(settings, routes=settings.routes | {address: setting})
+
+
+def loosened(state: ClusterState, settings: StackSettings) -> Iterator[str]:
+    """Describe the routes that have less protection once new settings apply, as with the next commit."""
+    running = {name: spec.routes for name, spec in specs.running_specs(state, settings.id).items()}
+    merged, _ = Merge(settings, running, {}, running, ()).run()
+    for name, found in merged.items():
+        yield from route_protection.loosened(running[name], found, by_address(running).values())
+
+
+def apply(state: ClusterState, stack: Stack, settings: StackSettings, occasion: specs.Occasion) -> Stack:
+    """Return the stack with `settings` applied, and with those that its release stores. Raises StackError."""
+    texts = {service_view(text).name: text for text, _ in stack.services}
+    try:
+        settings, texts = specs.apply(state, settings, texts, occasion)
+    except InvalidArgument as error:
+        raise StackError("stack", stack.name, error) from None
+    running = specs.running_specs(state, stack.name)
+    views = {name: service_view(text) for name, text in texts.items()}
+    after = views if stack.prune else running | views
+    _check_routed_services(state, settings, views, running.keys() - after.keys(), occasion)
+    old = listed(state, stack.name)
+    new = report.items(settings, after, is_followed=is_followed(state, stack.name))
+    addresses = {route.address for spec in after.values() for route in spec.routes}
+    remarks = dict(stack.remarks)
+    for name, view in views.items():
+        gone = [one for one in running.get(name, view).routes if one.address not in addresses]
+        notes = (*report.notes(name, old, new), *(report.removal(name, route) for route in gone))
+        remarks[name] = remarks.get(name, Remarks()).extended(notes=notes)
+    services = tuple((texts[service_view(text).name], auth) for text, auth in stack.services)
+    return dataclasses.replace(stack, services=services, settings=settings, remarks=remarks)
+
+
+def _check_routed_services(
+    state: ClusterState,
+    settings: StackSettings,
+    names: Collection[str],
+    pruned: Collection[str],
+    occasion: specs.Occasion,
+) -> None:
+    """Refuse a file that lacks the service of a new route, or that prunes the service of a flag's route.
+
+    A new route must be part of the release, because that is where its grant is checked.
+    """
+    if occasion == "rollback":
+        return
+    earlier = stored.of(state, settings.id).routes
+    for address, setting in settings.routes.items():
+        is_new = address not in earlier or earlier[address].service != setting.service
+        if setting.service and setting.service not in names and (is_new or setting.service in pruned):
+            command = "follow" if is_followed(state, settings.id) else "deploy"
+            message = (
+                f"route {address} leads to service {setting.service}, which the file does not have: add it, "
+                f"move the route with 'swarmpy stack {command} --route SERVICE={address} {settings.id}', or "
+                "remove it with --route-rm"
+            )
+            raise StackError("stack", settings.id, FailedPrecondition(message))
+
+
+def check_routes(state: ClusterState, stack: Stack, removed: Iterable[str]) -> None:
+    """Raise StackError if `stack deploy` takes a host away unasked, and adds none in its place, or
+    if it keeps a route that was to be `removed`.
+    """
+    views = {view.name: view for view in (service_view(text) for text, _ in stack.services)}
+    asked = set(map(changes.address_to_remove, removed))
+    addresses = {route.address for spec in views.values() for route in spec.routes}
+    if declared := (asked & addresses) - stored.of(state, stack.name).routes.keys():
+        message = f"--route-rm: the file has the route {min(declared)}: remove it there too"
+        raise StackError("stack", stack.name, InvalidArgument(message))
+    if stack.prune or any(map(specs.has_invalid_routes, views.values())):
+        return
+    running = specs.running_specs(state, stack.name)
+    if _hosts(views) - _hosts(running):
+        return
+    before = {route.address: route.host for spec in running.values() for route in spec.routes}
+    hosts = _hosts(running | views)
+    others = (one.requested.view for one in state.services if one.name not in running)
+    moved = {route.address for spec in others for route in spec.routes}
+    if lost := sorted(key for key, host in before.items() if host not in hosts and key not in asked | moved):
+        flags = " ".join(f"--route-rm {address}" for address in lost)
+        message = (
+            f"it would take {', '.join(lost)} offline, because the files no longer have that route: if one "
+            f"with `x-routes` is missing, add it with -c. To remove the route, add {flags}"
+        )
+        raise StackError("stack", stack.name, FailedPrecondition(message))
+
+
+def _hosts(found: Mapping[str, ServiceSpec]) -> set[str]:
+    return {route.host for spec in found.values() for route in spec.routes}

@@ -1,0 +1,128 @@
+"""Describes a stack's settings. Viewers may read the texts, so they have no network, user or hash."""
+
+import shlex
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from swarmpy.features.stacks.plan.deploy.diff import differences
+from swarmpy.model.labels import routes
+from swarmpy.model.labels.routes import NONE, PROTECTIONS, Route
+from swarmpy.model.objects import Declared, RouteOptions, StackSettings
+from swarmpy.model.specs import ServiceSpec
+from swarmpy.plan.settings.routes import NO_SETTING, options
+from swarmpy.plan.settings.specs import routes_in
+
+_DEFAULTS = dict.fromkeys(routes.EDITABLE, NONE) | {
+    "maintenance": "false",
+    "dotfiles": "false",
+    "allow": "all",
+}
+"""The values that reset an option which `--route-add` can change by itself."""
+_VARIABLE = "TaskTemplate.ContainerSpec.Env["
+
+
+class Item(NamedTuple):
+    """One setting. `kind` is route, the name of a route's option, stopped, scaled or suspended."""
+
+    service: str
+    """It is "" if no service has the route now."""
+    kind: str
+    route: str
+    summary: str
+    command: str
+    """What ends it."""
+    from_file: bool = False
+    """Whether it is a protection that a file gave, and that the present release does not have."""
+
+
+def items(settings: StackSettings, specs: Mapping[str, ServiceSpec], *, is_followed: bool) -> list[Item]:
+    """Return the settings of a stack whose services have these specs."""
+    holders = {route.address: (name, route) for name, spec in specs.items() for route in spec.routes}
+    verb = "follow" if is_followed else "deploy"
+    found: list[Item] = []
+    for address in sorted({*settings.routes, *settings.protections}):
+        service, route = holders.get(address, ("", None))
+        declared = routes_in(settings.declared[service]) if service in settings.declared else [route]
+        in_file = next((options(one) for one in declared if one and one.address == address), {})
+        remove = f"swarmpy stack {verb} --route-rm {shlex.quote(address)} {settings.id}"
+        found += _of_address(settings, address, service, in_file, remove)
+    for name, count in sorted(settings.replicas.items()):
+        if name in specs:
+            command = f"swarmpy service scale {name}={settings.declared.get(name, Declared()).replicas or 1}"
+            found.append(
+                Item(name, "scaled" if count else "stopped", "", f"{name} scaled to {count}", command)
+            )
+    for name in sorted(specs.keys() & set(settings.suspended)):
+        command = f"swarmpy service update --schedule-suspend false {name}"
+        found.append(Item(name, "suspended", "", f"{name} suspended", command))
+    return sorted(found, key=lambda item: item.service)
+
+
+def _of_address(
+    settings: StackSettings, address: str, service: str, in_file: RouteOptions, remove: str
+) -> Iterator[Item]:
+    setting = settings.routes.get(address, NO_SETTING)
+    flags = setting.options
+    if setting.service:
+        shown = [_option(key, values) for key, values in flags.items() if key not in routes.EDITABLE]
+        yield Item(setting.service, "route", address, f"route {','.join([address, *shown])}", remove)
+    kept = {
+        key: values
+        for key, values in settings.protections.get(address, {}).items()
+        if values and values != in_file.get(key) and key not in flags
+    }
+    for key, values in (flags | kept).items():
+        is_lift = key in routes.RESTRICTIONS and values in ((), (NONE,))
+        if setting.service and not is_lift and not (values and key in routes.EDITABLE):
+            continue
+        command = remove
+        if service and key in routes.EDITABLE and not is_lift:
+            ending = routes.RESTRICTIONS.get(key) or "".join(in_file.get(key, ())) or _DEFAULTS[key]
+            command = (
+                f"swarmpy service update --route-add {shlex.quote(f'{address},{key}={ending}')} {service}"
+            )
+        summary = f"{address} with {_option(key, () if is_lift else values)}"
+        if key == "maintenance" and values:
+            summary = f"{address} in maintenance"
+        yield Item(service, key, address, summary, command, key in kept)
+
+
+def _option(key: str, values: tuple[str, ...]) -> str:
+    if values:
+        return key if key in PROTECTIONS else f"{key}={values[0]}"
+    return f"{key}={_DEFAULTS.get(key, 'its default')}"
+
+
+def notes(service: str, before: list[Item], after: list[Item]) -> Iterator[str]:
+    """Yield which of a service's settings apply and how to end them, and which have ended."""
+    for item in after:
+        if item.service == service:
+            verb = "lifts" if item.kind in PROTECTIONS and "--route-add" in item.command else "ends"
+            yield f"a setting applies ({item.summary}): '{item.command}' {verb} it"
+    remaining = {(item.kind, item.route or item.service) for item in after}
+    for item in before:
+        has_ended = (item.kind, item.route or item.service) not in remaining
+        if item.service == service and has_ended and item.kind != "scaled" and not item.from_file:
+            yield f"a setting ends ({item.summary})"
+
+
+def removal(service: str, route: Route) -> str:
+    """Say that a deployment removes a route, and how to get it back."""
+    shown = (f"{key}={'...' if key in PROTECTIONS else value}" for key, value in routes.options_of(route))
+    text = shlex.quote(",".join((route.address, *shown))).replace("'", '"')
+    command = f"swarmpy service update --route-add {text} {service}"
+    return f"route {route.address} is removed: '{command}' brings it back"
+
+
+def returned_values(present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
+    """Warn of the variables and secrets whose earlier values a rollback brings back."""
+    changed = (item for item in differences(present, earlier) if item.new is not None)
+    names = [item.path.removeprefix(_VARIABLE)[:-1] for item in changed if item.path.startswith(_VARIABLE)]
+    revisions = {file.id for file in present.task_template.container.files}
+    files = earlier.task_template.container.files
+    names += (f"secret {file.name}" for file in files if file.kind == "secret" and file.id not in revisions)
+    if names:
+        yield (
+            f"the rollback returns {', '.join(names)} to an earlier value: if that was revoked, set the "
+            "present one again"
+        )

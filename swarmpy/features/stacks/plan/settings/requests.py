@@ -1,0 +1,113 @@
+"""A stack's settings in Docker's own requests, which create, update or roll back one service.
+
+`service update` and `docker stack deploy` send the same request. The first sends back the spec that it has
+read, which has a `Runtime` like every stored one. The second makes its spec from a file, without that field.
+"""
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from swarmpy.features.stacks.plan import ports
+from swarmpy.features.stacks.plan.deploy.model import Stack, StackError
+from swarmpy.features.stacks.plan.settings import changes, deployment, report, stored
+from swarmpy.model import commands as c
+from swarmpy.model.labels import NAMESPACE_LABEL, routes
+from swarmpy.model.objects import Service, StackSettings
+from swarmpy.model.specs import ServiceSpec, service_view
+from swarmpy.plan.declaration import Admitted
+from swarmpy.plan.lookup.stacks import is_followed
+from swarmpy.plan.releases import history
+from swarmpy.plan.settings import specs
+from swarmpy.plan.settings.routes import protections, with_options
+from swarmpy.state.cluster_state import ClusterState
+
+Admit = Callable[[c.AnyCommand], Admitted]
+
+
+def admit(now: int, state: ClusterState, inner: Admit, command: c.AnyCommand) -> Admitted:
+    """Admit a command with its stack's settings, and store what it does to them. Raises ClusterError."""
+    if not isinstance(command, c.CreateService | c.UpdateService):
+        return inner(command)
+    sent = service_view(command.spec)
+    stack = sent.labels.get(NAMESPACE_LABEL, "")
+    old = state.services.get(command.service) if isinstance(command, c.UpdateService) else None
+    if not stack or specs.has_invalid_routes(sent) or (old and history.stack_of(old) != stack):
+        return inner(command)
+    if old and isinstance(command, c.UpdateService) and (command.rollback or command.checkpoint):
+        settings, admitted, notes = _roll_back(now, state, command, old, inner)
+    elif old and sent.task_template.runtime:
+        settings, text, notes = _edit(state, old.requested.view, command.spec)
+        admitted = inner(replace(command, spec=text))
+    else:
+        settings, text, notes = _deploy(state, stack, command.spec)
+        admitted = inner(replace(command, spec=text))
+    made, result = admitted
+    return [*made, *stored.put(state, settings)], replace(result, warnings=(*result.warnings, *notes))
+
+
+def _edit(state: ClusterState, old: ServiceSpec, text: str) -> tuple[StackSettings, str, list[str]]:
+    """A label that merely omits a protection does not lift it."""
+    sent = service_view(text)
+    stack = sent.labels[NAMESPACE_LABEL]
+    earlier = {route.address: route for route in old.routes}
+    lifts = routes.lifts_of(sent.labels)
+    found = []
+    notes: list[str] = []
+    for route in routes.routes_of(sent.labels):
+        had = protections(earlier.get(route.address, route))
+        kept = {key: had[key] for key in had if key not in (*protections(route), *lifts[route.address])}
+        found.append(with_options(route, kept))
+        notes += (
+            f"route {route.address} keeps its {key}: {key}={routes.RESTRICTIONS[key]} lifts it"
+            for key in kept
+        )
+    text = specs.with_values(text, replace(specs.declared_by(sent), routes=routes.format_routes(found)))
+    others = (spec for spec in specs.running_specs(state, stack).values() if spec.name != old.name)
+    shared = {route.address for spec in others for route in spec.routes}
+    return changes.with_edit(stored.of(state, stack), old, service_view(text), shared), text, notes
+
+
+def _deploy(state: ClusterState, name: str, text: str) -> tuple[StackSettings, str, list[str]]:
+    view = service_view(text)
+    settings = stored.of(state, name)
+    try:
+        stack = deployment.apply(state, Stack(name, services=((text, ""),)), settings, "deploy")
+    except StackError as error:
+        raise error.error from None
+    if settings.closes_ports:
+        stack = ports.without_private(state, stack)
+    [(text, _)] = stack.services
+    if old := state.service_named(view.name):  # only swarmpy's CLI knows the port in `ports` or `expose`
+        known = {route.address: route.port for route in old.requested.view.routes}
+        in_file = {route.address for route in view.routes}
+        values = specs.declared_by(service_view(text))
+        found = [
+            one if one.port or one.address in in_file else one._replace(port=known.get(one.address, 0))
+            for one in specs.routes_in(values)
+        ]
+        text = specs.with_values(text, replace(values, routes=routes.format_routes(found)))
+    remarks = stack.remarks[view.name]
+    return stack.settings or settings, text, [*remarks.warnings, *remarks.notes]
+
+
+def _roll_back(
+    now: int, state: ClusterState, command: c.UpdateService, old: Service, inner: Admit
+) -> tuple[StackSettings, Admitted, list[str]]:
+    """Admission gives a previous spec the settings, but not that of a checkpoint."""
+    if command.checkpoint:
+        command = replace(command, spec=specs.restored(state, old, command.spec))
+    admitted = inner(command)
+    after = state.with_changes(admitted[0], at=now)
+    view = after.services[old.id].requested.view
+    settings = stored.of(state, history.stack_of(old))
+    counts = {
+        name: count for name, count in settings.replicas.items() if name != old.name or count == view.replicas
+    }
+    settings = replace(settings, replicas=counts)
+    earlier = specs.declared_by(service_view(old.requested.previous_spec or old.spec))
+    declared = replace(settings.declared.get(old.name, earlier), routes=earlier.routes)
+    shown = replace(settings, declared={old.name: declared})
+    found = report.items(shown, {old.name: view}, is_followed=is_followed(state, settings.id))
+    notes = [*report.returned_values(old.requested.view, view), *report.notes(old.name, [], found)]
+    return settings, admitted, notes
