@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
-from urllib.parse import quote, urlencode
+lazy from urllib.parse import quote, urlencode
 
 from swarmpy.client import contexts
 from swarmpy.client.errors import (

@@ -2,7 +2,7 @@
 
 import re
 import time
-from datetime import UTC, datetime
+lazy from datetime import UTC, datetime
 
 from swarmpy.model.syntax.grammar import short_image
 

@@ -4,17 +4,17 @@ import re
 from functools import partial
 from typing import Any
 
-from swarmpy.cli.commands.service.waiting.outcome import idle_rollback_warning, paused_update_warning
 from swarmpy.cli.format.human import display_image, escape_control, natural_sort_key, short_id
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client, filter_query, path_segment
-from swarmpy.client.autoscale import refuse_manual_count
 lazy from swarmpy.cli.commands.node.handlers import local_node_id
 lazy from swarmpy.cli.commands.service.networks import network_names
+lazy from swarmpy.cli.commands.service.waiting.outcome import idle_rollback_warning, paused_update_warning
 lazy from swarmpy.cli.commands.service.waiting.progress import wait_for_service
 lazy from swarmpy.cli.commands.task_table import print_tasks
 lazy from swarmpy.cli.format.pretty import format_service
+lazy from swarmpy.client.autoscale import refuse_manual_count
 
 _HEADERS = {
     "ID": "ID",
