@@ -23,8 +23,9 @@ class TrafficSampler:
     in a sample was served between the two calls.
     """
 
-    def __init__(self, open_stream: OpenStream) -> None:
+    def __init__(self, open_stream: OpenStream, *, by_service: bool = True) -> None:
         self._open_stream = open_stream
+        self._by_service = by_service
         self._previous: dict[str, Totals] = {}
         self._previous_at: float | None = None
         self._node_tasks: dict[str, dict[str, TaskTraffic]] = {}
@@ -33,16 +34,18 @@ class TrafficSampler:
 
     async def sample(self, state: ClusterState, tasks: Collection[str] = ()) -> Traffic:
         """Return what the nodes have served since the previous call. The first call returns no requests."""
-        query = Query(tuple(sorted(tasks)))
+        query = Query(tuple(sorted(tasks)), self._by_service)
         now = asyncio.get_running_loop().time()
-        routed = {service.name for service in state.services.rows.values() if service.view.routes}
+        listed = state.services.rows.values() if self._by_service else ()
+        routed = {service.name for service in listed if service.view.routes}
+        has_routes = any(service.view.routes for service in state.services.rows.values())
         readings: dict[str, Totals] = {}
 
         async def read(node: Node) -> str:
             readings[node.id] = await call_node(self._open_stream, node, READ, query)
             return ""
 
-        nodes = [node for node in state.nodes if routed and node.status.state is not NodeState.DOWN]
+        nodes = [node for node in state.nodes if has_routes and node.status.state is not NodeState.DOWN]
         missing = await ask_each(nodes, read)
         services: dict[str, Versions] = {}
         for node_id in sorted(readings.keys() & self._previous.keys()):

@@ -22,7 +22,7 @@ async def judge_updates(leader: LeaderContext) -> None:
     """Run until cancelled."""
     while True:
         await leader.wait_until(lambda state: any(due(leader.now(), state)))
-        await _judge_while_due(leader, TrafficSampler(leader.open_stream))
+        await _judge_while_due(leader, TrafficSampler(leader.open_stream, by_service=False))
 
 
 async def _judge_while_due(leader: LeaderContext, sampler: TrafficSampler) -> None:

@@ -7,12 +7,13 @@ receives a full update.
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 from contextlib import suppress
 
 from msgspec.structs import replace
 
 from swarmpy.manager.dispatcher.adoption import adopt_tasks
+from swarmpy.manager.dispatcher.batching import WakeUpBatcher
 from swarmpy.manager.dispatcher.claims import ClaimArbiter
 from swarmpy.manager.dispatcher.draining import DrainTracker
 from swarmpy.manager.dispatcher.feed import SessionFeed
@@ -81,6 +82,7 @@ class Dispatcher:
         self._gaps = GapTracker(clock, self._responsive_nodes, self._wake_all)
         self._tables = TableCache(state, self._gaps.current)
         self._drains = DrainTracker(clock, self._responsive_nodes, self._unresponsive_nodes)
+        self._batcher = WakeUpBatcher(self._wake_nodes)
         self._limiter = TickLimiter(MAX_SENDS_PER_TICK)
         self._managers_cache: tuple[object, tuple[m.ManagerPeer, ...]] | None = None
 
@@ -96,6 +98,7 @@ class Dispatcher:
         try:
             await self._heartbeats.run()
         finally:
+            self._batcher.cancel()
             sessions = list(self._sessions.values())
             self._sessions.clear()
             # Close concurrently, because any of the peers may be unresponsive.
@@ -138,15 +141,24 @@ class Dispatcher:
         services = checkpoints.changed_services(before, after)
         for service_id in services.union(changed_ids(before.services, after.services)):
             nodes.update(task.node_id for task in (after.task_map_of(service_id) or {}).values())
-        for node_id in sorted(nodes & self._sessions.keys()):  # sorted for determinism
-            self._sessions[node_id].dirty.set()
+        self._wake_nodes(nodes)
         affects_all = before.nodes is not after.nodes or before.services is not after.services
         networks = {attachment.network_id for workload in workloads for attachment in workload.networks}
         if not affects_all and not networks:
             return
-        for session in self._sessions.values():
-            if session.networks.tables and (affects_all or not networks.isdisjoint(session.networks.tables)):
-                session.dirty.set()
+        members = {
+            key
+            for key, session in self._sessions.items()
+            if session.networks.tables and (affects_all or not networks.isdisjoint(session.networks.tables))
+        }
+        is_urgent = before.nodes is not after.nodes or any(
+            map(_may_have_failed, changed[::2], changed[1::2], strict=True)
+        )
+        self._batcher.add(members - nodes, is_urgent=is_urgent)
+
+    def _wake_nodes(self, nodes: Set[str]) -> None:
+        for node_id in sorted(nodes & self._sessions.keys()):  # sorted for determinism
+            self._sessions[node_id].dirty.set()
 
     def _current_managers(self, state: ClusterState) -> tuple[m.ManagerPeer, ...]:
         """Return the managers in `state`, cached until any node changes."""
@@ -248,8 +260,7 @@ class Dispatcher:
                 session.networks.busy_tasks = frozenset(message.busy)
                 session.networks.transferring_tasks = frozenset(message.transferring)
                 self._gaps.update(self._state())
-                for node_id in sorted(self._drains.nodes(self._state()) & self._sessions.keys()):
-                    self._sessions[node_id].dirty.set()
+                self._wake_nodes(self._drains.on_progress(session.node_id, session.networks))
             case m.RunningTask() if session.running_tasks is not None and not session.running_tasks.full():
                 session.running_tasks.put_nowait(message)
             case m.StatusBatch() | m.DescriptionUpdate():
@@ -328,6 +339,7 @@ class Dispatcher:
                         await session.dirty.wait()
                 await self._limiter.wait()
                 session.dirty.clear()
+                self._batcher.discard(session.node_id)
                 if not await self._send_cluster(session):
                     return
                 await self._send_feeds(session)
@@ -398,6 +410,8 @@ class Dispatcher:
         if message is not None:
             session.seq = message.seq
             await session.send(message)
+        else:  # it counts as having applied this version
+            self._wake_nodes(self._drains.on_progress(session.node_id, session.networks) - {session.node_id})
 
     async def _send_tasks(self, session: Session, *, full: bool) -> float | None:
         """Send changed assignments, holding back the stop of tasks that are still draining.
@@ -436,6 +450,13 @@ class Dispatcher:
             with suppress(ClusterError):  # the next check tries again
                 await self._submit(WithdrawTask(task=key))
         return min(delays, default=None)
+
+
+def _may_have_failed(old: Task | StandaloneContainer | None, new: Task | StandaloneContainer | None) -> bool:
+    """Return whether a task that should serve has a new status, which may end its traffic."""
+    if not isinstance(old, Task) or not isinstance(new, Task):
+        return False
+    return old.status.state is old.desired is TaskState.RUNNING and old.status != new.status
 
 
 def _rotation_step(cluster: Cluster | None) -> m.RotationStep | None:

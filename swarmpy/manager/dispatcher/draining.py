@@ -8,6 +8,7 @@ import logging
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from math import inf
+from typing import NamedTuple
 
 from swarmpy.manager.dispatcher.table_cache import NetworkSync
 from swarmpy.model.lifecycle import NodeState, TaskState
@@ -26,6 +27,15 @@ UnresponsiveNodes = Callable[[], Iterable[str]]
 """Returns the IDs of nodes that are suspect or have no session."""
 
 
+class _Wait(NamedTuple):
+    """What a task's last check waited for: that `holds` becomes false on all of `nodes`."""
+
+    node_id: str
+    """The task's node."""
+    nodes: set[str]
+    holds: Callable[[NetworkSync], bool]
+
+
 class DrainTracker:
     """Delays stopping a task until other nodes have stopped sending it traffic."""
 
@@ -36,6 +46,7 @@ class DrainTracker:
         self._draining_tasks: dict[str, draining.DrainingTask] = {}
         self._finishing_since: dict[str, float] = {}
         """When the wait for each task's withdrawal began."""
+        self._waits: dict[str, _Wait] = {}
         self._withdrawals: list[str] = []
         self._down_since: dict[str, float] = {}
         """Monotonic time at which each node went down, for nodes that were up in this term."""
@@ -47,6 +58,7 @@ class DrainTracker:
 
         `gap_version` is the result of `GapTracker.opened_in`.
         """
+        self._waits.pop(task.id, None)
         if not draining.needs_drain(task, sent_state):
             self._draining_tasks.pop(task.id, None)
             self._finishing_since.pop(task.id, None)
@@ -73,6 +85,7 @@ class DrainTracker:
                     ", ".join(unconfirmed),
                 )
             entry = replace(entry, acked_at=now)
+            self._waits.pop(task.id, None)
         self._draining_tasks[task.id] = entry
         seconds = draining.remaining_wait(now, entry, unconfirmed)
         if not gap_version and self._is_busy(task):  # in a gap, requests have had their time
@@ -85,7 +98,14 @@ class DrainTracker:
         return seconds
 
     def _is_busy(self, task: Task) -> bool:
-        return any(task.id in sync.busy_tasks for _, sync in self._others())
+        return bool(self._await_nodes(task, lambda sync: task.id in sync.busy_tasks))
+
+    def _await_nodes(self, task: Task, holds: Callable[[NetworkSync], bool]) -> set[str]:
+        """Return the responsive nodes for which `holds` is true. The task's first such wait is remembered."""
+        nodes = {key for key, sync in self._others() if holds(sync)}
+        if nodes:
+            self._waits.setdefault(task.id, _Wait(task.node_id, set(nodes), holds))
+        return nodes
 
     def _withdrawal_delay(self, now: float, state: ClusterState, task: Task, gap_version: int) -> float:
         """Queue the task's withdrawal if the routes in front of it hold new requests and have no others.
@@ -116,7 +136,7 @@ class DrainTracker:
         self, now: float, state: ClusterState, entry: draining.DrainingTask, task: Task
     ) -> float:
         """Return the seconds until the next check if the task goes on for its long transfers, or else 0."""
-        is_transferring = any(task.id in sync.transferring_tasks for _, sync in self._others())
+        is_transferring = self._await_nodes(task, lambda sync: task.id in sync.transferring_tasks)
         if not is_transferring or not transfers.may_finish_transfers(state, task):
             return 0.0
         remaining = draining.remaining_request_wait(now, entry, draining.TRANSFER_TIMEOUT)
@@ -129,7 +149,11 @@ class DrainTracker:
 
         A node whose daemon is down keeps load balancing with its last tables.
         """
-        unconfirmed = {key for key, sync in self._others() if sync.may_be_stale(now, network_ids, version)}
+
+        def is_stale(sync: NetworkSync) -> bool:
+            return sync.may_be_stale(self._clock.monotonic(), network_ids, version)
+
+        unconfirmed = self._await_nodes(task, is_stale)
         lost = {item for item in self._lost() if self._may_route_traffic(now, state, item)} - {task.node_id}
         if lost:
             ingress = state.ingress_network()
@@ -138,6 +162,8 @@ class DrainTracker:
                 item.node_id for key in network_ids for item in (state.task_map_in(key) or {}).values()
             }
             unconfirmed |= lost if on_ingress else lost & attached_nodes
+        if unconfirmed:  # if only lost nodes are left, any acknowledgement may be from one of them
+            self._waits.setdefault(task.id, _Wait(task.node_id, set(), is_stale))
         return sorted(unconfirmed)
 
     def _may_route_traffic(self, now: float, state: ClusterState, node_id: str) -> bool:
@@ -153,16 +179,23 @@ class DrainTracker:
             del self._draining_tasks[task_id]
         for task_id in [key for key in self._finishing_since if not _is_on_live_node(after, key)]:
             del self._finishing_since[task_id]
+        for task_id in self._waits.keys() - self._draining_tasks.keys() - self._finishing_since.keys():
+            del self._waits[task_id]
         if before.nodes is not after.nodes:
             down_before = _down_nodes(before)
             down_now = _down_nodes(after)
             self._down_since |= dict.fromkeys(down_now - down_before, self._clock.monotonic())
             self._down_since = {key: since for key, since in self._down_since.items() if key in down_now}
 
-    def nodes(self, state: ClusterState) -> set[str]:
-        """Return the IDs of the nodes whose tasks wait for other nodes' acknowledgements."""
-        tasks = map(state.tasks.get, (*self._draining_tasks, *self._finishing_since))
-        return {task.node_id for task in tasks if task is not None}
+    def on_progress(self, node_id: str, sync: NetworkSync) -> set[str]:
+        """Follow what a node has applied, and return the nodes whose tasks may no longer have to wait."""
+        due = set()
+        for wait in self._waits.values():
+            if node_id in wait.nodes and not wait.holds(sync):
+                wait.nodes.remove(node_id)
+            if not wait.nodes:
+                due.add(wait.node_id)
+        return due
 
     def __bool__(self) -> bool:
         return bool(self._draining_tasks or self._finishing_since)

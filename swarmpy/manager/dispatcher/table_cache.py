@@ -5,14 +5,18 @@ from dataclasses import dataclass, field
 from math import inf
 
 from swarmpy.model.messages import NetworkUpdates, RouteGap
-from swarmpy.model.network.tables import NetworkTable, TableDelta, compute_delta
+from swarmpy.model.network.tables import NetworkTable, TableDelta, compute_delta, without_same_members
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.network import tables
+from swarmpy.plan.network.ingress_update import update_table
 from swarmpy.plan.nodes.status import awaited_nodes
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_UNACKED = 64
 """Maximum unacknowledged updates tracked separately. A node whose kernel rejects an update never acks."""
+MAX_DELTAS = 4
+"""Deltas that are kept for each network. Each holds on to an older table."""
 
 
 class TableCache:
@@ -31,6 +35,10 @@ class TableCache:
         self._state = ClusterState()
         """The most recently seen cluster state."""
         self._cache: dict[str, tuple[tuple[object, ...], NetworkTable]] = {}
+        self._ingress_state = ClusterState()
+        """The state from which the ingress network's table was last built."""
+        self._deltas: dict[str, tuple[NetworkTable, list[tuple[NetworkTable, TableDelta]]]] = {}
+        """By network, a table and the deltas to it from those that sessions had."""
         self._stale: set[str] = set()
         """Networks whose services or nodes changed since their tables were built."""
         self._on_all_nodes: tuple[object, object, frozenset[str]] = None, None, frozenset()
@@ -85,7 +93,12 @@ class TableCache:
             and all(a is b for a, b in zip(cached[0], inputs, strict=True))
         ):
             return cached[1]
-        table = tables.build_table(state, network)
+        if cached is not None and cached[1].ingress:
+            table = update_table(self._ingress_state, state, network, cached[1])
+        else:
+            table = tables.build_table(state, network)
+        if table.ingress:
+            self._ingress_state = state
         self.build_count += 1
         if cached is not None and cached[1] == table:
             table = cached[1]  # keep the identity so that sessions can skip the comparison
@@ -93,11 +106,29 @@ class TableCache:
         self._stale.discard(network_id)
         return table
 
+    def delta(self, old: NetworkTable | None, table: NetworkTable) -> TableDelta:
+        """Return the delta between two tables. Most sessions need the same one."""
+        if old is None:
+            return compute_delta(None, table)
+        target, known = self._deltas.get(table.id, (None, []))
+        if target is not table:
+            known = []
+            self._deltas[table.id] = table, known
+        for source, delta in known:
+            if source is old:
+                return delta
+        delta = compute_delta(old, table)
+        if gate_is_open(self._state):
+            delta = without_same_members(old, delta)
+        known[:] = [(old, delta), *known[: MAX_DELTAS - 1]]
+        return delta
+
     def prune(self) -> None:
         """Drop the tables of deleted networks."""
         state = self.state()
         for network_id in [key for key in self._cache if key not in state.networks]:
             del self._cache[network_id]
+            self._deltas.pop(network_id, None)
         self._stale &= self._cache.keys()
 
 
@@ -146,7 +177,7 @@ class NetworkSync:
             desired[key] = table
             old = None if full else self.tables.get(key)
             if old is not table:
-                deltas.append(compute_delta(old, table))
+                deltas.append(cache.delta(old, table))
             if old is not table or cache.build_count > builds_before:
                 yield
         removed = tuple(sorted(key for key in self.tables if key not in desired))

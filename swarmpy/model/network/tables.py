@@ -6,12 +6,14 @@ described as CIDR.
 """
 
 import hashlib
+from operator import attrgetter
 
 import msgspec
 
 from swarmpy.model import codec
 from swarmpy.model.network.keys import NetworkKey
 
+_ID = attrgetter("id")
 PROBE_PORT = 7946
 """UDP port for probes of overlay peers. Swarm uses the same one, so existing firewalls allow it."""
 ESP_OVERHEAD = 34
@@ -188,6 +190,8 @@ class TableDelta(msgspec.Struct, frozen=True, kw_only=True):
     gone_endpoints: tuple[str, ...] = ()
     services: tuple[ServiceEntry, ...] = ()
     gone_services: tuple[str, ...] = ()
+    has_same_members: bool = False
+    """Whether `head` leaves out `peers`, `nodes` and `ports`, because they have not changed."""
 
 
 def compute_delta(old: NetworkTable | None, new: NetworkTable) -> TableDelta:
@@ -206,8 +210,21 @@ def compute_delta(old: NetworkTable | None, new: NetworkTable) -> TableDelta:
     )
 
 
+def without_same_members(old: NetworkTable | None, delta: TableDelta) -> TableDelta:
+    """Return the delta without the lists that grow with the cluster, if `old` has the same ones."""
+    head = delta.head
+    if old is None or (old.peers, old.nodes, old.ports) != (head.peers, head.nodes, head.ports):
+        return delta
+    head = msgspec.structs.replace(head, peers=(), nodes=(), ports=())
+    return msgspec.structs.replace(delta, head=head, has_same_members=True)
+
+
 def apply_delta(old: NetworkTable | None, delta: TableDelta) -> NetworkTable:
     """Return `old` with `delta` applied."""
+    head = delta.head
+    if delta.has_same_members:
+        assert old is not None, "a session begins with whole tables"
+        head = msgspec.structs.replace(head, peers=old.peers, nodes=old.nodes, ports=old.ports)
     endpoints = {endpoint.id: endpoint for endpoint in old.endpoints} if old else {}
     services = {service.id: service for service in old.services} if old else {}
     endpoints.update({endpoint.id: endpoint for endpoint in delta.endpoints})
@@ -217,9 +234,9 @@ def apply_delta(old: NetworkTable | None, delta: TableDelta) -> NetworkTable:
     for key in delta.gone_services:
         services.pop(key, None)
     return msgspec.structs.replace(
-        delta.head,
-        endpoints=tuple(endpoints[key] for key in sorted(endpoints)),
-        services=tuple(services[key] for key in sorted(services)),
+        head,
+        endpoints=tuple(sorted(endpoints.values(), key=_ID)),
+        services=tuple(sorted(services.values(), key=_ID)),
     )
 
 

@@ -192,9 +192,10 @@ class PoolTraffic(msgspec.Struct, frozen=True):
 
 
 class Query(msgspec.Struct, frozen=True):
-    """The IDs of the tasks to report on."""
+    """The IDs of the tasks to report on, and whether to report on all services too."""
 
     tasks: tuple[str, ...] = ()
+    services: bool = True
 
 
 class Totals(msgspec.Struct, frozen=True):

@@ -1,6 +1,6 @@
 """The routes' part of the ingress network's table, which the leader sends to every node."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 
 from msgspec.structs import replace
@@ -30,28 +30,34 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
         routes.setdefault(service.id, []).append(
             route._replace(hold_timeout=0) if service.view.is_scaled_to_zero else route
         )
-    is_upgraded = gate_is_open(state)
-    with_labels = _with_label if is_upgraded else _for_previous_release
+    draining = (one.id for one in state.nodes if is_draining(one))
+    settings = RouteSettings(
+        **cluster_settings(state)._asdict(),
+        draining=tuple(sorted(draining)),
+        logs_senders=not gate_is_open(state),
+    )
+    return replace(with_service_routes(state, table, routes), routing=settings)
+
+
+def with_service_routes(
+    state: ClusterState, table: NetworkTable, routes: Mapping[str, Sequence[Route]]
+) -> NetworkTable:
+    """Return the table with `routes`, which are by service ID, and with their tasks' versions and ports."""
+    with_labels = _with_label if gate_is_open(state) else _for_previous_release
     entries = {entry.id: entry for entry in table.services}
     for key, own in routes.items():
         entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
         pages = tuple(pages_of(state, state.services[key].view).items())
         entry = with_labels(entry, tuple(own))
         entries[key] = replace(entry, pages=pages, hides_dotfiles=state.services[key].hides_dotfiles)
-    draining = (one.id for one in state.nodes if is_draining(one))
     return replace(
         table,
         endpoints=_endpoints(state, table, routes.keys()),
         services=tuple(entries[key] for key in sorted(entries)),
-        routing=RouteSettings(
-            **cluster_settings(state)._asdict(),
-            draining=tuple(sorted(draining)),
-            logs_senders=not is_upgraded,
-        ),
     )
 
 
-@lru_cache(maxsize=2048)  # the table is built again whenever a task changes
+@lru_cache(maxsize=2048)
 def _with_label(entry: ServiceEntry, routes: tuple[Route, ...]) -> ServiceEntry:
     return replace(entry, routes=format_routes(routes))
 

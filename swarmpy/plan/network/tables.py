@@ -4,6 +4,7 @@ Also determines which tasks receive traffic and which nodes need which table.
 """
 
 from collections.abc import Collection, Iterable
+from operator import attrgetter
 
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model.labels import NAMESPACE_LABEL
@@ -58,8 +59,9 @@ def build_table(state: ClusterState, network: Network) -> NetworkTable:
     tasks = [task for _, task in sorted((state.task_map_in(network.id) or {}).items()) if has_container(task)]
     nodes = member_nodes(state, network, tasks)
     mtu = mtu_of(state, network, nodes)
-    ipv6 = not spec.ingress or mtu >= MIN_IPV6_MTU
-    ingress = _ingress_nodes(network, nodes, ipv6=ipv6) if spec.ingress else ()
+    endpoints = (*task_endpoints(state, network, tasks, mtu), *_standalone_endpoints(state, network))
+    services = {task.service_id for task in tasks}.union(state.services_in(network.id) or ())
+    ingress = _ingress_nodes(network, nodes, ipv6=mtu >= MIN_IPV6_MTU) if spec.ingress else ()
     ring = state.cluster.network_keys if state.cluster and spec.encrypted else KeyRing()
     table = NetworkTable(
         id=network.id,
@@ -76,8 +78,8 @@ def build_table(state: ClusterState, network: Network) -> NetworkTable:
         encrypted=spec.encrypted,
         attachable=spec.attachable,
         peers=tuple(sorted({node.vtep for node in nodes if node.vtep})),
-        endpoints=_build_endpoints(state, network, tasks, ipv6=ipv6),
-        services=_build_services(state, network, tasks),
+        endpoints=tuple(sorted(endpoints, key=attrgetter("id"))),
+        services=service_entries(state, network, services),
         ports=_published_ports(state) if spec.ingress else (),
         nodes=ingress,
         keys=ring.keys,
@@ -108,7 +110,7 @@ def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
         for service in (before, after):
             if service is not None and before is not after:
                 network_ids.update(vip.network_id for vip in service.vips)
-                ingress_affected = ingress_affected or _uses_ingress(service)
+                ingress_affected = ingress_affected or uses_ingress(service)
         # An older task may still be on a network that its service no longer uses.
         network_ids.update(
             network.network_id for task in (new.task_map_of(key) or {}).values() for network in task.networks
@@ -142,7 +144,7 @@ def workload_networks(state: ClusterState, node_id: str) -> frozenset[str]:
 def cluster_wide_networks(state: ClusterState) -> frozenset[str]:
     """Return the IDs of the networks on all nodes: the ingress network, once a port or route uses it."""
     ingress = state.ingress_network()
-    if ingress is not None and any(_uses_ingress(service) for service in state.services.rows.values()):
+    if ingress is not None and any(uses_ingress(service) for service in state.services.rows.values()):
         return frozenset({ingress.id})
     return frozenset()
 
@@ -186,9 +188,11 @@ def mtu_of(state: ClusterState, network: Network, nodes: list[Node]) -> int:
 # ---------------------------------------------------------------- endpoints
 
 
-def _build_endpoints(
-    state: ClusterState, network: Network, tasks: list[Task], *, ipv6: bool
+def task_endpoints(
+    state: ClusterState, network: Network, tasks: list[Task], mtu: int
 ) -> tuple[Endpoint, ...]:
+    """Return the endpoints of `tasks`, which are all that their services have on the network."""
+    ipv6 = not network.view.ingress or mtu >= MIN_IPV6_MTU
     serving, canaries = _split_tasks(state, tasks)
     if not network.view.ingress:
         serving |= interim_backends(state, tasks)
@@ -230,8 +234,7 @@ def _build_endpoints(
                 node_down=task.id in serving and task.is_resumable,
             )
         )
-    endpoints += _standalone_endpoints(state, network)
-    return tuple(sorted(endpoints, key=lambda item: item.id))
+    return tuple(endpoints)
 
 
 def _avoided_tasks(nodes: list[Node], tasks: list[Task]) -> tuple[str, ...]:
@@ -362,9 +365,8 @@ def _without_standby(tasks: list[Task]) -> list[Task]:
 # ---------------------------------------------------------------- services
 
 
-def _build_services(state: ClusterState, network: Network, tasks: list[Task]) -> tuple[ServiceEntry, ...]:
-    ids = {task.service_id for task in tasks}
-    ids.update(state.services_in(network.id) or ())
+def service_entries(state: ClusterState, network: Network, ids: Iterable[str]) -> tuple[ServiceEntry, ...]:
+    """Return the entries of those of the services that exist."""
     entries: list[ServiceEntry] = []
     for service_id in sorted(ids):
         service = state.services.get(service_id)
@@ -391,7 +393,8 @@ def _service_entry(service: Service, network: Network) -> ServiceEntry:
 # ---------------------------------------------------------------- routing mesh
 
 
-def _uses_ingress(service: Service) -> bool:
+def uses_ingress(service: Service) -> bool:
+    """Return whether the service has a route, or a port in the routing mesh."""
     return any(port.publish_mode != "host" for port in service.ports) or bool(service.view.routes)
 
 

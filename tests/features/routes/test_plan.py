@@ -169,7 +169,7 @@ def test_a_proxy_knows_of_its_nodes_drain_and_of_lost_tasks():
     table = cluster.table()
     assert [proxy_config(table, None, f"node-{name}").draining for name in "ab"] == [False, True]
     [task] = table.endpoints
-    assert proxy_config(table, None, "node-b", {task.vtep}).lost == {task.addresses[0]}
+    assert proxy_config(table, None, "node-b", frozenset({task.vtep})).lost == {task.addresses[0]}
 
 
 def test_requests_are_held_and_the_drain_is_short_only_while_a_next_task_is_coming():

@@ -293,7 +293,7 @@ class RouteProxy(AgentPart):
 
     async def _serve_totals(self, query: traffic.Query) -> traffic.Totals:
         wanted = query.tasks
-        services = await self._count()
+        services = await self._count() if query.services else {}
         counted = await self._count_tasks(self.proxy) if wanted and self.proxy else {}
         if counted is None:
             raise Unavailable("its proxy did not report on its tasks")

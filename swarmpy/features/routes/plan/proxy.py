@@ -3,6 +3,7 @@
 import hashlib
 from collections.abc import Iterable, Iterator, Set
 from dataclasses import replace
+from functools import lru_cache
 
 from swarmpy.model.labels.routes import LABEL, Route, Settings, routes_of
 from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry
@@ -13,50 +14,56 @@ def proxy_config(
     table: NetworkTable,
     certificates: Certificates | None,
     node_id: str = "",
-    lost_peers: Set[str] = frozenset(),
+    lost_peers: frozenset[str] = frozenset(),
 ) -> ProxyConfig:
     """Return a node's configuration for a table that has `routing`. `lost_peers` are underlay addresses.
 
     Requests go to the tasks' own addresses: a pooled connection to a VIP would stay on a draining task.
     """
     assert table.routing is not None, "the table must have routes"
-    ready: dict[tuple[str, bool], list[Endpoint]] = {}
-    versioned: dict[str, list[Endpoint]] = {}
+    endpoints: dict[str, list[Endpoint]] = {}
     for endpoint in table.endpoints:
-        if endpoint.version:
-            versioned.setdefault(endpoint.service_id, []).append(endpoint)
-        if endpoint.serving or endpoint.canary:
-            ready.setdefault((endpoint.service_id, endpoint.canary), []).append(endpoint)
+        endpoints.setdefault(endpoint.service_id, []).append(endpoint)
+    backends: list[Backend] = []
+    for service in table.services:
+        backends += _backends(service, tuple(endpoints.get(service.id, ())), lost_peers)
+    settings = Settings(*(getattr(table.routing, field) for field in Settings._fields))
+    lost = frozenset(one.addresses[0] for one in table.endpoints if one.vtep in lost_peers and one.addresses)
+    draining = node_id in table.routing.draining
+    return ProxyConfig(settings, tuple(backends), certificates, draining, lost)
 
-    def backend(service: ServiceEntry, route: Route) -> Backend:
-        stable, canaries = (
-            tuple(_servers(route, ready.get((service.id, side), ()))) for side in (False, True)
-        )
-        share = None if route.redirect else service.canary
-        pages = dict(service.pages)
-        canary = CanaryServers(share.version, share.percent, canaries) if share else None
+
+@lru_cache(maxsize=1024)  # most services outlast a table, and identical backends compare quickly
+def _backends(
+    service: ServiceEntry, endpoints: tuple[Endpoint, ...], lost_peers: frozenset[str]
+) -> tuple[Backend, ...]:
+    text = service.limited_routes or service.full_routes or service.routes
+    if not text:
+        return ()
+    stable = [one for one in endpoints if one.serving and not one.canary]
+    canaries = [one for one in endpoints if one.canary]
+    versioned = [one for one in endpoints if one.version]
+    pages = dict(service.pages)
+    found = []
+    for listed in routes_of({LABEL: text}):
+        route = listed._replace(eject=False) if listed.address in service.no_ejection else listed
+        canary = None
+        if service.canary and not route.redirect:
+            canary = CanaryServers(
+                service.canary.version, service.canary.percent, tuple(_servers(route, canaries))
+            )
         plain = Backend(
             backend_name(service.name, route),
             service.name,
             route,
-            stable,
+            tuple(_servers(route, stable)),
             canary,
             error_page=pages.get(route.error_page, b""),
             maintenance_page=pages.get(route.maintenance_page or route.error_page, b""),
             hides_dotfiles=service.hides_dotfiles and not route.dotfiles,
         )
-        return _with_versions(plain, versioned.get(service.id, []), lost_peers)
-
-    backends = (
-        backend(service, route._replace(eject=route.eject and route.address not in service.no_ejection))
-        for service in table.services
-        if (text := service.limited_routes or service.full_routes or service.routes)
-        for route in routes_of({LABEL: text})
-    )
-    settings = Settings(*(getattr(table.routing, field) for field in Settings._fields))
-    lost = frozenset(one.addresses[0] for one in table.endpoints if one.vtep in lost_peers and one.addresses)
-    draining = node_id in table.routing.draining
-    return ProxyConfig(settings, tuple(backends), certificates, draining, lost)
+        found.append(_with_versions(plain, versioned, lost_peers))
+    return tuple(found)
 
 
 def _with_versions(backend: Backend, endpoints: list[Endpoint], lost_peers: Set[str]) -> Backend:
