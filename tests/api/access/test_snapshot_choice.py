@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.api.volume_field import SNAPSHOT
-from swarmpy.features.snapshots.plan.owners import stack_of_entry
-from swarmpy.model.objects import ImageVolume, VolumeUser
+from swarmpy.features.snapshots.plan.owners import Owners, stack_of_entry
+from swarmpy.model.objects import ImageVolume, Release, Snapshot, VolumeSnapshot, VolumeUser
 from swarmpy.model.snapshots import SavedVolume
 from swarmpy.plan.access.view import View
 from swarmpy.plan.volumes.mounts import new_volume
@@ -250,3 +250,22 @@ async def test_a_viewer_is_shown_no_command(history):
         ]
         assert field["last_good_at"]
         assert ["command" in reply["releases"][0], bool(field["command"])] == [user == "ci"] * 2
+
+
+@pytest.mark.parametrize(
+    ("trace", "stack"), [("", "shop"), ("release", ""), ("snapshot", ""), ("later deployer", "")]
+)
+async def test_a_volume_without_label_and_users_that_fits_two_stacks_needs_evidence(history, trace, stack):
+    team = history.team
+    users = list(team.state.users)
+    history.change(*(Delete("user", one.id) for one in users if trace == "later deployer"))
+    history.change(Put(replace(new_volume(team.state, "shop_prod_index", history.node.id), unclaimed=True)))
+    if trace == "release":
+        history.change(Put(Release(id="old", stack="shop_prod")))
+    elif trace == "snapshot":
+        entry = VolumeSnapshot(name="shop_prod_data", node_id=history.node.id, stack="shop_prod")
+        history.change(Put(Snapshot(id="old", restic_id="r", volumes=(entry,))))
+    elif trace:
+        await history.take()
+        history.change(*(Put(replace(one, created_at=0)) for one in users))
+    assert Owners(team.state).of_volume("shop_prod_index", {}) == stack

@@ -15,6 +15,7 @@ from swarmpy.model.objects import User, VolumeRestore, VolumeSnapshot
 from swarmpy.model.snapshots import Manifest, Part, SavedVolume
 from swarmpy.plan.access.commands import check_rolled_back, owns_data
 from swarmpy.plan.access.ownership import Owner, known_stacks, stack_of
+from swarmpy.plan.volumes.saved import volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 OTHERS_DATA = (
@@ -36,8 +37,20 @@ class Owners:
         self._owner = cache(partial(Owner, state))
 
     @cached_property
-    def _known(self) -> set[str]:
-        return known_stacks(self._state)
+    def _remembered(self) -> set[str]:
+        """The stacks that exist, or that have left a trace."""
+        stacks = known_stacks(self._state) | {one.stack for one in self._state.releases}
+        return stacks | {one.stack for one in volume_entries(self._state).values()}
+
+    def _is_only_one(self, stack: str, name: str) -> bool:
+        """Return whether the volume is newer than a deployer of the stack, and fits no other that is known.
+
+        Once a stack has a deployer, no stack is admitted whose names could be taken for its own.
+        """
+        created_at = min((one.created_at for one in self._state.volumes_named(name)), default=0)
+        deployers = (one for one in self._state.users if one.role == "deployer" and stack in one.stacks)
+        longer = (one for one in _prefixes(name) if len(one) > len(stack))
+        return any(one.created_at <= created_at for one in deployers) and self._remembered.isdisjoint(longer)
 
     def of_volume(self, name: str, labels: dict[str, str]) -> str:
         """Return the stack whose deployers could read the volume now, unless its label says otherwise."""
@@ -52,7 +65,8 @@ class Owners:
         stacks = {owner.stack for owner in fitting if owner.owns_volume(name)}
         if NAMESPACE_LABEL in labels:
             stacks &= {labels[NAMESPACE_LABEL]}
-        stacks = stacks & self._known or stacks
+        if len(stacks) > 1:
+            stacks = {stack for stack in stacks if self._is_only_one(stack, name)}
         return stacks.pop() if len(stacks) == 1 else ""
 
 
@@ -68,7 +82,9 @@ def stack_of_entry(state: ClusterState, entry: SavedVolume) -> str:
         return surviving[0] if len(set(surviving)) == 1 and surviving[0] in stacks else ""
     if (label := entry.labels.get(NAMESPACE_LABEL)) is None:
         return stacks[0] if len(stacks) == 1 else ""
-    return label if label in (stacks[-1:] if names else stacks) else ""
+    if names:
+        stacks = stacks[-1:]  # the services of a shorter one would have the same names
+    return label if label in stacks else ""
 
 
 class Access:
