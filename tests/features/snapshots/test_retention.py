@@ -67,6 +67,12 @@ def test_other_classes_last_a_week_and_displace_nothing():
     assert kept(HOURLY) <= kept([*HOURLY, *releases, *asked])
 
 
+def test_the_two_snapshots_of_a_release_count_once():
+    tags = "reason=release", "stack=a"
+    stored = [manifest(f"r{age}", age * MINUTE, *tags, f"release={99 - age // 2}") for age in range(40)]
+    assert kept(stored) == {f"r{age}" for age in range(20)}
+
+
 def test_the_manifest_with_every_volumes_last_snapshot_outlives_its_week():
     whole = manifest("whole", 30 * DAY, "complete")
     release = manifest("release", 20 * DAY, "complete", "reason=release", "stack=a")

@@ -141,7 +141,8 @@ class SnapshotDriver:
             await self._record(run)
             work = asyncio.create_task(self._work(run, settings, activities))
             run = await self._follow(run, work, activities)
-        if not run.verify and run.scope is None:  # after a failure too, since the storage may be full
+        is_final = run.scope is None or (settings.repository.is_built_in and not run.precedes_release)
+        if not run.verify and is_final:  # after a failure too, since the storage may be full
             run = replace(run, retention="pending")
         await self._record(replace(run, ended_at=self._clock.now(), progress=""))
         log = logger.info if run.state == "complete" else logger.warning

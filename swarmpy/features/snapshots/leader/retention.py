@@ -125,7 +125,8 @@ class Retention:
             is_urgent = any(share.used > share.ceiling for share in layout.shares)
             if not is_pruned and not is_urgent:
                 is_pruned = True
-                await self._prune({one for share in layout.shares for one in share.sizes}, repack=True)
+                directories = {one for share in layout.shares for one in share.sizes}
+                await self._volumes.prune(directories, repack=True)  # an error must not stop the erasures
             elif is_urgent and (step.lost or step.unprotected) and not has_waited:
                 has_waited = True
                 await asyncio.sleep(CLEANUP_WAIT)

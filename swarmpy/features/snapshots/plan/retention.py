@@ -70,8 +70,13 @@ def expired(now: int, stored: Sequence[ResticSnapshot], policy: Mapping[str, int
     whole = classes.pop((), [])
     kept = set(_kept_by(policy, whole) if policy else whole)
     for (reason, *_), items in classes.items():
-        counted = items[-MAX_PER_STACK:] if reason in ("release", "request") else items
-        kept.update(item for item in counted if item.time > now - WEEK)
+        occasions = {
+            item: "".join(item.values("release")) or item.id for item in items
+        }  # a release may have two
+        counted = list(dict.fromkeys(occasions.values()))
+        if reason in ("release", "request"):
+            counted = counted[-MAX_PER_STACK:]
+        kept.update(item for item in items if occasions[item] in counted and item.time > now - WEEK)
     return {item.id for item in _manifests(stored) if item not in kept}
 
 

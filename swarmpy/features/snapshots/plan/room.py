@@ -96,11 +96,8 @@ class Order:
         self, state: ClusterState, manifests: Sequence[ResticSnapshot]
     ) -> Iterator[tuple[Rank, str, str]]:
         parts = {item.short_id: item for item in self._parts}
-        latest = {
-            one.scope.stack: one.scope.release
-            for one in manifests
-            if "reason=release" in one.tags and one.scope
-        }
+        scopes = [one.scope for one in manifests if one.scope and one.scope.reason == "release"]
+        latest = {one.stack: one.release for one in sorted(scopes, key=lambda one: one.release)}
         unrepaired = retention.before_failed_releases(self._now, state, manifests)
         for manifest in manifests:
             scope = manifest.scope
@@ -108,7 +105,7 @@ class Order:
                 continue
             rank, why = Rank.REPLACED, f"before it was {scope.reason}"
             if scope.reason == "release":
-                is_latest = latest[scope.stack] == scope.release or manifest.id in unrepaired
+                is_latest = latest.get(scope.stack) == scope.release or manifest.id in unrepaired
                 rank = Rank.LATEST_RELEASE if is_latest else Rank.EARLIER_RELEASE
                 why = (
                     f"before release {scope.release} of {scope.stack}"

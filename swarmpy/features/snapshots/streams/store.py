@@ -242,8 +242,8 @@ class Session:
         request = replace(request, version=state.version, threshold=placement.threshold(state))
         if not self._for_nodes and len(content) <= SMALL_FILE_BYTES:
             return replace(request, share=100, threshold=100)
-        if not self._for_nodes and request.directory:  # pruning rewrites packs
-            return replace(request, share=100)
+        if not self._for_nodes and request.directory:  # pruning rewrites packs, also at the threshold
+            return replace(request, share=100, threshold=(request.threshold + 100) // 2)
         share = 2 * SHARE if gate_is_open(state) else SHARE
         return replace(request, share=share, added=self._added[request.directory] + len(content))
 
