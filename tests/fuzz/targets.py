@@ -80,6 +80,8 @@ from swarmpy.features.images.api.upload import BodyReader
 from swarmpy.features.images.cli import dockerignore
 from swarmpy.features.images.cli.upload import read_export
 from swarmpy.features.images.plan import instructions
+from swarmpy.features.maintenance.plan import pins
+from swarmpy.features.maintenance.plan.order import Refusal
 from swarmpy.features.memory.adapter import KernelMemory
 from swarmpy.features.replication.adapter import status as drbd_states
 from swarmpy.features.routes.adapter.proxy import access_log as proxy_log
@@ -1701,6 +1703,14 @@ def route_flags(text: str) -> None:
         return
     assert settings_changes.with_routes(settings, ((service, one) for one in texts)) == settings
     assert not settings_changes.without_routes(settings, settings.routes).routes
+
+
+@target(_joined("/python-", "/openssl-", "3", ".", "15", "-", "\n", "a" * 64, pins.OTHER_SOURCE))
+def pins_of_a_node(text: str) -> None:
+    theirs = pins.from_report(text)
+    assert bool(pins.difference("w1", theirs, theirs)) == theirs.has_other_source
+    with suppress(Refusal):
+        assert pins.difference("w1", theirs, pins.from_locks(b"/python-3.15.1-", b""))
 
 
 @target(_joined("ssh://", "https://", "git@", "host", ":", "22", "/", "-o", "[::1]"))
