@@ -84,7 +84,7 @@ class DataRollbackApi:
             raise FailedPrecondition(f"the present data cannot be kept, because {NOT_CONFIGURED}")
         now = max(state.at, self._context.clock.now())
         current = releases.latest(state, stack)
-        target, following = choice.choose_releases(now, state, current, params.to)
+        target, following = choice.choose_releases(now, state, current, params.to, params.volumes)
         target, notes = choice.without_failures(state, target)
         manifests = await self._manifests(state, following)
         chosen = choice.choose_volumes(state, following, manifests, params.volumes)

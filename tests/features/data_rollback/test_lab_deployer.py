@@ -103,7 +103,7 @@ def test_a_database_beside_source_code_goes_back_only_by_name(pair, tmp_path):
     assert [blog.lines(target) for target in ("/app", "/uploads")] == [["bad"], ["bad"]]
 
     blog.deploy("bad", DEBUG="1")
-    assert "--to 1 blog" in blog.run("stack rollback --data blog blog_uploads", 1)
+    assert "--to 1 blog blog_uploads" in blog.run("stack rollback --data blog blog_uploads", 1)
     blog.run("stack rollback --data --to 1 blog blog_uploads")
     assert [blog.lines(target) for target in ("/app", "/uploads")] == [["bad"], []]
 

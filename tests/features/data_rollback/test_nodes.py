@@ -448,6 +448,8 @@ def test_after_a_change_of_only_a_variable_the_release_must_be_named(shop):
             "stack rollback --data --to 1 shop",
             "stack rollback shop",
         ]
+        with pytest.raises(FailedPrecondition, match="--to 1 shop data'"):
+            await shop.roll_back(volumes=("data",))
         await shop.roll_back(to=1)
         await shop.ended()
         shop.assert_version(b"1")

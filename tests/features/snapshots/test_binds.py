@@ -1,10 +1,14 @@
 """Sources of bind mounts on a real file system: what is read of them, and how they are restored."""
 
+from pathlib import Path
+
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.features.snapshots.adapter.live_volumes.binds import HostBinds
 from swarmpy.model.errors import AlreadyExists
-from swarmpy.model.streams.volumes import ImportParams
+from swarmpy.model.streams.volumes import ImportParams, LocalVolume
+from swarmpy.ports import VolumeError
 from tests.features.snapshots.small_disk import small_disk
 
 pytestmark = pytest.mark.root
@@ -58,3 +62,16 @@ async def test_a_single_file_keeps_its_inode(binds, tmp_path):
 async def test_a_link_to_a_system_folder_is_not_read(binds, tmp_path):
     (tmp_path / "link").symlink_to("/var/log")
     assert not (await binds.find(str(tmp_path / "link"), measure=True)).on_disk
+
+
+async def test_a_bound_volume_is_read_from_its_folder_under_its_own_name(binds, tmp_path):
+    (tmp_path / "db").mkdir()
+    (tmp_path / "db/rows").write_text("rows")
+    options = {"type": "none", "o": "bind", "device": str(tmp_path / "db")}
+    volume = LocalVolume(name="db", mountpoint="/engine/db/_data", on_disk=False, options=options)
+    async with binds.bound(volume) as view:
+        assert (view.name, Path(view.mountpoint, "rows").read_text()) == ("db", "rows")
+        assert binds.homes == {"db": Path("/engine/db")}
+    with pytest.raises(VolumeError, match="never read"):
+        async with binds.bound(replace(volume, options=options | {"device": "/etc"})):
+            pass

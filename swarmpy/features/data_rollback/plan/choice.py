@@ -1,6 +1,7 @@
 """Which release a rollback with data returns to, from which snapshot, and which volumes it leaves."""
 
 import dataclasses
+import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from itertools import pairwise
 
@@ -34,12 +35,12 @@ class Choice:
 
 
 def choose_releases(
-    now: int, state: ClusterState, current: Release, number: int | None
+    now: int, state: ClusterState, current: Release, number: int | None, named: Sequence[str] = ()
 ) -> tuple[Release, Release]:
     """Return the release to return to, and the later one whose snapshot has its data. Raises ClusterError."""
     releases = history.releases_of(state, current.stack)
     if number is None:
-        return _default_releases(now, state, releases)
+        return _default_releases(now, state, releases, named)
     target = rollback.choose_target(state, current, number)
     for last, item in pairwise(one for one in releases if one.number >= number):
         if item.number > last.number + 1 and item.changed:  # empty ones leave gaps too
@@ -55,7 +56,9 @@ def choose_releases(
     )
 
 
-def _default_releases(now: int, state: ClusterState, releases: list[Release]) -> tuple[Release, Release]:
+def _default_releases(
+    now: int, state: ClusterState, releases: list[Release], named: Sequence[str]
+) -> tuple[Release, Release]:
     """Undo the last release, with the failed ones before it. If that may not be meant, list the choices."""
     changes = [item for item in releases if item.source != "rollback" and item.changed]
     last = next((item for item in reversed(changes) if _has_run(state, item)), None)
@@ -66,7 +69,8 @@ def _default_releases(now: int, state: ClusterState, releases: list[Release]) ->
             "or return a volume to a time with 'swarmpy snapshot restore'"
         )
     later = [item for item in changes if item.number > last.number]
-    choices = [_offer(now, state, item) for item in {first.number: first, last.number: last}.values()]
+    undone = [first] if first.id == last.id else [first, last]
+    choices = [_offer(now, state, item, named) for item in undone]
     if later and any(item.state == "succeeded" for item in (last, *later)):
         reason = f"release {later[-1].number} ran no job and no new image"
         choices.append(f"'swarmpy stack rollback {last.stack}' leaves the data as it is")
@@ -81,11 +85,12 @@ def _has_run(state: ClusterState, release: Release) -> bool:
     return data.may_change_data(state, release) and not release.started_nothing
 
 
-def _offer(now: int, state: ClusterState, release: Release) -> str:
-    return (
-        f"'{data.undo_command(state, release)}' sets aside the writes since release {release.number} "
-        f"({age(now - release.created_at)} ago)"
-    )
+def _offer(now: int, state: ClusterState, release: Release, named: Sequence[str]) -> str:
+    command = " ".join([data.undo_command(state, release), *map(shlex.quote, named)])
+    if not named and not data.is_undoable(state, release):
+        command += " VOLUME..."
+    when = f"{age(now - release.created_at)} ago"
+    return f"'{command}' sets aside the writes since release {release.number} ({when})"
 
 
 def without_failures(state: ClusterState, target: Release) -> tuple[Release, list[str]]:
