@@ -171,12 +171,30 @@ def simulated_clients() -> Generator[None]:
         yield
 
 
+async def _run(work: Callable[[], int], clock: SimClock, connect: Connect, stdin: bytes) -> Output:
+    printed = io.BytesIO()
+    with (
+        tempfile.TemporaryFile("w+", encoding="utf-8") as file,
+        io.TextIOWrapper(printed, "utf-8", write_through=True) as stdout,
+    ):
+        file.buffer.write(stdin)
+        file.seek(0)
+        code = await _Command(work, clock, connect).drive(file, stdout)
+        return Output(code, printed.getvalue().decode())
+
+
 async def run_command(words: list[str], clock: SimClock, connect: Connect, stdin: bytes = b"") -> Output:
     """Run `swarmpy WORDS`, within `simulated_clients`."""
-    printed = io.BytesIO()
-    with tempfile.TemporaryFile() as file, io.TextIOWrapper(printed, "utf-8", write_through=True) as stdout:
-        file.write(stdin)
-        file.seek(0)
-        command = _Command(partial(main, ["--host", HOST, *words]), clock, connect)
-        code = await command.drive(io.TextIOWrapper(file, "utf-8"), stdout)
-        return Output(code, printed.getvalue().decode())
+    return await _run(partial(main, ["--host", HOST, *words]), clock, connect, stdin)
+
+
+async def get(path: str, clock: SimClock, connect: Connect) -> Any:
+    """Return the JSON at a path of the API, within `simulated_clients`. Raises CommandError."""
+    replies = []
+
+    def request() -> int:
+        replies.append(api.Client(HOST).get(path))
+        return 0
+
+    await _run(request, clock, connect, b"")
+    return replies[0]

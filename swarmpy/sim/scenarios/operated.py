@@ -114,6 +114,8 @@ class OperatedScenario(ABC):
         ready = {node.id for node in self._state.nodes if node.status.state is NodeState.READY}
         for machine in self.sim.machines.values():
             node = machine.program_state.get("node")
+            if not machine.restart_on_heal:  # it is lost for good
+                continue
             if node is None or node.view().node_id not in ready or not node._member.connected:
                 yield f"node {machine.name} is not ready"
 

@@ -8,23 +8,24 @@ import asyncio
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count
+from typing import Any
 
 from swarmpy.model.commands import CreateUser
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Service, User
+from swarmpy.model.objects import Credential, Service, User
 from swarmpy.plan.releases import history
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.checkers.rows import Ledger
 from swarmpy.sim.fakes.api import Connection, SimApi
-from swarmpy.sim.fakes.environment import Simulation
-from swarmpy.sim.fakes.terminal import Output, run_command, simulated_clients
+from swarmpy.sim.fakes.environment import SimMachine, Simulation
+from swarmpy.sim.fakes.terminal import Connect, Output, get, run_command, simulated_clients
 from swarmpy.sim.faults.base import REGISTRY
 from swarmpy.sim.faults.nemesis import Nemesis
 from swarmpy.sim.mutants.base import Patch, patched
-from swarmpy.sim.scenarios.operated import SETTLE_TIMEOUT, OperatedScenario
+from swarmpy.sim.scenarios.operated import OBSERVE_INTERVAL, SETTLE_TIMEOUT, OperatedScenario
 from swarmpy.sim.scenarios.outcome import Outcome
 from swarmpy.sim.scenarios.volumes import FAULTS
-from swarmpy.sim.workloads.owner import DEPLOYER, Owner
+from swarmpy.sim.workloads.owner import DEPLOYER, OWNER, Owner
 from swarmpy.sim.workloads.shops import BAD_WEB, Applications
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams import backup_file
@@ -67,8 +68,7 @@ class OwnerScenario(OperatedScenario):
             self._written_at = self.sim.loop.now
             self._applications.write_rows()
 
-    async def run_cli(self, user: str, command: str, stdin: bytes = b"") -> Output:
-        """Run a command line on a manager. It must end."""
+    def _choose_manager(self, user: str) -> tuple[SimMachine, Connect]:
         machine = self._rng.choice([one for one in self.sim.with_role("manager") if one.running])
         pid = next(self._pids)
 
@@ -79,8 +79,23 @@ class OwnerScenario(OperatedScenario):
             if "api" not in held:
                 held["api"] = SimApi(machine, held["node"], held["dependencies"])
             api: SimApi = held["api"]
-            return await api.connect(self._state.users.get(user), pid)
+            return await api.connect(None if user == OWNER else self._state.users[user], pid)
 
+        return machine, connect
+
+    async def create_deployer(self) -> None:
+        """Create the deployer of the stack acme."""
+        await self._attempt(_create_deployer)
+        await asyncio.sleep(2 * OBSERVE_INTERVAL)
+
+    async def get(self, user: str, path: str) -> Any:
+        """Return the JSON at a path of the API."""
+        machine, connect = self._choose_manager(user)
+        return await get(path, machine.clock, connect)
+
+    async def run_cli(self, user: str, command: str, stdin: bytes = b"") -> Output:
+        """Run a command line on a manager. It must end."""
+        machine, connect = self._choose_manager(user)
         self.sim.trace.emit(user, f"{machine.name}$ {command}")
         try:
             async with asyncio.timeout(SETTLE_TIMEOUT):
@@ -109,7 +124,9 @@ class OwnerScenario(OperatedScenario):
 
     async def settle(self) -> None:
         """End all faults, and wait until nothing has been under way for a moment."""
-        is_recovering = self._is_recovering or len(self.sim.running) < len(self.sim.machines)
+        is_recovering = self._is_recovering or any(
+            not one.running for one in self.sim.machines.values() if one.restart_on_heal
+        )
         self._is_recovering = False
         self.sim.heal()
         deadline = self.sim.loop.now + SETTLE_TIMEOUT
@@ -154,8 +171,6 @@ class OwnerScenario(OperatedScenario):
         """Form the cluster, and let the users work."""
         self.sim.heal()
         await self._wait_for(self._missing_nodes)
-        await self._attempt(_create_deployer)
-        await self.settle()
         await self.owner.begin()
         for _ in range(STEPS):
             await self.owner.step()
@@ -163,13 +178,10 @@ class OwnerScenario(OperatedScenario):
 
 
 async def _create_deployer(control: ControlPlane, _state: ClusterState) -> None:
-    await control.submit(
-        CreateUser(
-            user=User(
-                id=DEPLOYER, name=DEPLOYER, role="deployer", stacks=("acme",), grants=("route:acme.test",)
-            )
-        )
-    )
+    """Create the user without the CLI, which would open the TLS listener's real port."""
+    credentials = (Credential("0" * 64),)
+    user = User(id=DEPLOYER, name=DEPLOYER, role="deployer", stacks=("acme",), credentials=credentials)
+    await control.submit(CreateUser(user=user))
 
 
 def run_owner(

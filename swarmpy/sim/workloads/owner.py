@@ -7,23 +7,32 @@ import re
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
-from typing import Protocol
+from datetime import datetime
+from typing import Any, Protocol
 
-from swarmpy.sim.checkers.rows import DAY, Contents, Ledger, Replacement, WayBack
-from swarmpy.sim.fakes.environment import Simulation
+from swarmpy.sim.checkers.rows import DAY, WEEK, Contents, Ledger, Replacement, WayBack
+from swarmpy.sim.fakes.environment import SimMachine, Simulation
 from swarmpy.sim.fakes.terminal import Output
-from swarmpy.sim.workloads.shops import BAD_JOB, BAD_WEB, Applications, Code, Shop
+from swarmpy.sim.runtime.clock import EPOCH_NS
+from swarmpy.sim.workloads.shops import BAD_JOB, BAD_WEB, VOLUMES, Applications, Code, Shop, migration_of
 
 OWNER, DEPLOYER = "root", "dana"
+LOOKALIKE = "acme_prod"
+"""A stack of the owner whose volumes' names fit the deployer's stack too."""
 RECEIVER = "json://owner.test"
 FAULT_RATE = 0.4
 """The share of commands during which a fault strikes."""
 HOUR = 3600.0
 KEPT_RELEASES = 10
+NODE_DOWN_SECONDS = 12.0
+CLOCK_ERROR = 2.5
+"""Seconds by which a time that the cluster shows may be off: its clocks are skewed, and it rounds."""
+_IMPORTED = b" imported"
 _COMMITS: tuple[dict[str, str], ...] = ({}, {}, {"job": BAD_JOB}, {"job": BAD_JOB}, {"web": BAD_WEB})
 """The images that are broken in a commit."""
 _ROLLBACK = re.compile(r"swarmpy stack rollback --data --to \d+(?: acme\w*)+")
 _RESTORE = re.compile(r"swarmpy snapshot restore(?: --overwrite| --(?:at|from|node) [\w:-]+)+ (acme\w+)")
+_GONE = re.compile(r"snapshot.* (erased|lost)\b", re.IGNORECASE)
 _SNAPSHOT_ID = re.compile(r"\b[Ss]napshot ([0-9a-z]{12,25})\b")
 
 
@@ -32,6 +41,12 @@ class Cluster(Protocol):
 
     async def run_cli(self, user: str, command: str, stdin: bytes = b"") -> Output:
         """Run a command line on a manager."""
+
+    async def create_deployer(self) -> None:
+        """Create the deployer of the stack acme."""
+
+    async def get(self, user: str, path: str) -> Any:
+        """Return the JSON at a path of the API."""
 
     async def strike(self) -> None:
         """Inject a fault soon, and undo it after a while."""
@@ -75,17 +90,19 @@ class Owner:
         self._cluster = cluster
         self._ledger = ledger
         self._applications = applications
-        self.shops = (
-            Shop("acme", DEPLOYER, rng.random() < 0.5),
-            Shop("acme_prod", OWNER, rng.random() < 0.5),
-        )
+        self.shops = [
+            Shop("acme", DEPLOYER, is_routed=rng.random() < 0.5),
+            Shop(rng.choice((LOOKALIKE, "acmeblog")), OWNER, is_routed=rng.random() < 0.5),
+        ]
+        self._favourite = rng.choice(self.shops)
         self._releases = {shop.name: _Releases() for shop in self.shops}
         self._ways_back: list[WayBack] = []
         self._version = 1
         self.counts = Counter[str]()
         steps: dict[Callable[[Shop], Awaitable[None]], int] = {
             self._release: 5,
-            self._change_setting: 1,
+            self._deploy_again: 2,
+            self._use_dashboard: 2,
             self._undo_releases: 2,
             self._go_back: 5,
             self._take_snapshot: 2,
@@ -97,20 +114,33 @@ class Owner:
         self._steps = [step for step, weight in steps.items() for _ in range(weight)]
 
     async def begin(self) -> None:
-        """Deploy the stacks."""
-        await self._cluster.run_cli(OWNER, f"swarmpy notify add {RECEIVER}")
-        await asyncio.gather(*(self._deploy(shop) for shop in self.shops))
+        """Deploy the stacks. The owner's is older than the deployer, and may begin with imported data."""
+        run = self._cluster.run_cli
+        delegated, own = self.shops
+        await run(OWNER, f"swarmpy notify add {RECEIVER}")
+        await run(OWNER, "swarmpy grant add acme host=acme.test")
+        if self._rng.random() < 0.3:
+            await run(OWNER, f"swarmpy volume import --node m1 {own.volumes[0]} -", self._new_archive(own))
+        deploying = asyncio.create_task(self._deploy(own))
+        await asyncio.sleep(1)
+        await self._cluster.create_deployer()
+        await asyncio.gather(deploying, self._deploy(delegated))
         await self._cluster.settle()
-        await self._cluster.run_cli(OWNER, "swarmpy snapshot create")
+        self._ledger.take_replacements()
+        await run(OWNER, "swarmpy snapshot create")
 
     async def step(self) -> None:
         """Do something to a stack, mostly to the same one, so that its steps meet."""
-        favourite = self._sim.make_rng("favourite").choice(self.shops)
-        shop = favourite if self._rng.random() < 0.8 else self._rng.choice(self.shops)
+        shop = self._rng.choice(self.shops)
+        if self._favourite in self.shops and self._rng.random() < 0.6:
+            shop = self._favourite
         await self._rng.choice(self._steps)(shop)
 
     async def finish(self, count: int) -> None:
-        """Follow some of the ways back that are left."""
+        """Perhaps lose a worker, and follow some of the ways back that are left."""
+        workers = self._sim.with_role("worker")
+        if len(workers) > 1 and self._rng.random() < 0.5:
+            await self._lose(self._rng.choice(workers))
         for way in self._rng.sample(self._ways_back, min(count, len(self._ways_back))):
             await self._follow(way, may_disturb=False)
 
@@ -195,13 +225,15 @@ class Owner:
         return releases.code
 
     async def _release(self, shop: Shop) -> None:
-        """Deploy a new commit. A fix often follows one that fails."""
+        """Deploy a new commit. One that fails is often followed by a fix, or by a rollback."""
         while True:
             await self._release_once(shop, self._rng.choice(_COMMITS))
             if self._releases[shop.name].code.is_good or self._rng.random() < 0.5:
                 break
         if not self._applications.is_serving(shop.name):
             await self._release_once(shop, {}, may_disturb=False)
+        elif self._releases[shop.name].is_failing and self._rng.random() < 0.6:
+            await self._rng.choice((self._undo_releases, self._go_back))(shop)
 
     async def _release_once(self, shop: Shop, images: dict[str, str], *, may_disturb: bool = True) -> None:
         ledger, releases = self._ledger, self._releases[shop.name]
@@ -211,48 +243,57 @@ class Owner:
         command, file = self._deployment(shop, self._rng.choice(("", "", "--atomic ")))
         result = await self._run(shop.user, command, {}, file, may_disturb=may_disturb)
         self.counts["releases"] += 1
-        if code.is_good and result.output.code and not result.is_disturbed:
+        has_failed = result.output.code != 0
+        if code.is_good and has_failed and not result.is_disturbed:
             self._violate("not-stuck", f"a good release of {shop.name} failed: {result.output.text}")
         starts = (at for at, _, image in self._applications.starts if image in (code.job, code.web))
         first = min(starts, default=math.inf)
         before = {volume: ledger.between(volume, start, first) for volume in shop.volumes}
-        if first == math.inf or code.is_good == bool(result.output.code):
-            releases.undo = None
-        elif code.is_good or not releases.is_failing:
-            releases.undo = WayBack(
-                f"swarmpy stack rollback --data {shop.name}",
-                shop.user,
-                shop.name,
-                before,
-                start,
-                DAY,
-                "the manual",
-            )
-        releases.is_failing = bool(result.output.code)
         lines = result.output.text.splitlines()
         own = [line for line in lines if "undo this release" in line]
+        others = [line for line in lines if line not in own]
         if first < math.inf and (found := _ROLLBACK.search("\n".join(own))):
             self._remember(shop, found[0], before, "the deployment")
-        if releases.is_failing and releases.undo and ledger.now - releases.undo.printed_at < DAY - HOUR:
+        if releases.is_failing:
+            self._note_way_to_before_failures(shop, others)
+        if first == math.inf or code.is_good == has_failed:  # a fault has left the outcome unknown
+            releases.undo = None
+        elif code.is_good or not releases.is_failing:
+            plain = f"swarmpy stack rollback --data {shop.name}"
+            releases.undo = WayBack(plain, shop.user, shop.name, before, start, DAY, "the manual")
+        releases.is_failing = has_failed
+        if has_failed:
             status = await self._cluster.run_cli(shop.user, f"swarmpy status {shop.name}")
             told = [one.body for one in self._sim.messenger.received[RECEIVER][notified:]]
-            text = "\n".join([*(line for line in lines if line not in own), status.text, *told])
-            for printed in sorted(set(_ROLLBACK.findall(text))):
-                if shop.name in printed.split():
-                    way = self._remember(
-                        shop, printed, releases.undo.contents, "the status of a failed release"
-                    )
-                    way.printed_at = releases.undo.printed_at
+            self._note_way_to_before_failures(shop, [*others, status.text, *told])
 
-    async def _change_setting(self, shop: Shop) -> None:
-        releases = self._releases[shop.name]
-        if releases.is_failing or not self._applications.is_serving(shop.name, releases.code.web):
+    def _note_way_to_before_failures(self, shop: Shop, texts: list[str]) -> None:
+        """Each rollback in the texts promises the data from before the first of the failed releases."""
+        undo = self._releases[shop.name].undo
+        if undo is None or self._ledger.now - undo.printed_at > DAY - HOUR:  # then the user must choose
             return
-        releases.code = replace(releases.code, setting=releases.code.setting + 1)
+        for command in sorted(set(_ROLLBACK.findall("\n".join(texts)))):
+            if shop.name in command.split():
+                self._ways_back.append(replace(undo, command=command, life=WEEK, source="a failed release"))
+
+    async def _deploy_again(self, shop: Shop) -> None:
+        """Deploy the same images, perhaps with another setting. The data must then have their schema."""
+        releases = self._releases[shop.name]
+        if releases.is_failing or not releases.code.is_good:
+            return
+        releases.code = replace(releases.code, setting=releases.code.setting + self._rng.randint(0, 1))
+        job = releases.code.job
         start = self._ledger.now
-        command, file = self._deployment(shop)
-        await self._run(shop.user, command, {}, file, may_disturb=False)
-        if any(at >= start and image == releases.code.job for at, _, image in self._applications.starts):
+        is_running = self._applications.is_serving(shop.name, releases.code.web)
+        await self._deploy(shop)
+        await self._cluster.settle()
+        self._check("stack deploy", {}, start, succeeded=True)
+        data = self._ledger.content(f"{shop.name}_data")
+        is_exempt = _IMPORTED in data or job in self._applications.idle_jobs
+        if migration_of(job) + b"\n" not in data and not is_exempt:
+            self._violate("migrated", f"stack {shop.name} is deployed, and {job} has not run on its data")
+        has_migrated = any(at >= start and image == job for at, _, image in self._applications.starts)
+        if has_migrated or not is_running:
             releases.undo = None
         elif releases.undo is not None:
             releases.undo = replace(releases.undo, life=0.0)
@@ -267,21 +308,40 @@ class Owner:
         if ways := [way for way in self._ways_back if way.stack == shop.name]:
             await self._follow(ways[-1] if self._rng.random() < 0.5 else self._rng.choice(ways))
 
+    async def _use_dashboard(self, shop: Shop) -> None:
+        """Run a command of the stack's page. It promises the rows of the time at which its snapshot ran."""
+        listing = await self._cluster.get(shop.user, f"/swarmpy/v1/stacks/{shop.name}/snapshots")
+        offers = [(one, command) for one in listing["snapshots"] for command in one["commands"]]
+        if not offers:
+            return
+        snapshot, command = self._rng.choice(offers)
+        start = _ledger_time(snapshot["started_at"]) - CLOCK_ERROR
+        end = _ledger_time(snapshot["ended_at"]) + CLOCK_ERROR if snapshot["ended_at"] else start + 60
+        volumes = [volume for volume in shop.volumes if volume in command.split()] or shop.volumes
+        contents = {volume: self._ledger.between(volume, start, end) for volume in volumes}
+        await self._follow(
+            WayBack(command, shop.user, shop.name, contents, self._ledger.now, DAY, "the dashboard")
+        )
+
     async def _follow(self, way: WayBack, *, may_disturb: bool = True) -> None:
         """Run a way back. It gives what it promised, or fails for a reason and changes nothing."""
         shop = next(shop for shop in self.shops if shop.name == way.stack)
         self._sim.trace.emit("model", f"following {way}")
         result = await self._run(way.user, way.command, way.contents, may_disturb=may_disturb)
-        is_due = self._ledger.now - way.printed_at < way.life - HOUR
-        if result.output.code and not result.is_disturbed and is_due and not await self._is_forgotten(way):
+        if result.output.code and not result.is_disturbed and not await self._may_be_gone(way):
             self._violate("way-back", f"{way} failed: {result.output.text}")
         if result.replacements:
             self.counts["ways back"] += 1
             self._on_replaced(shop, is_rollback="rollback" in way.command)
         await self._note_ways_back(shop, result)
 
-    async def _is_forgotten(self, way: WayBack) -> bool:
-        """Return whether the way back names a release that the history need not keep."""
+    async def _may_be_gone(self, way: WayBack) -> bool:
+        """Return whether its life has ended, the user was told of its loss, or its release is too old."""
+        if self._ledger.now - way.printed_at > way.life - HOUR:
+            return True
+        for message in self._sim.messenger.received[RECEIVER]:
+            if _GONE.search(message.body) and any(volume in message.body for volume in way.contents):
+                return True
         if not (target := re.search(r"--to (\d+)", way.command)):
             return False
         command = f"swarmpy stack history --format {{{{.Number}}}} {way.stack}"
@@ -319,9 +379,12 @@ class Owner:
     def _can_spare(self, name: str) -> bool:
         return self._sim.machines[name].role == "worker" or len(self._sim.with_role("manager")) > 2
 
+    def _new_archive(self, shop: Shop) -> bytes:
+        return self._applications.new_row(shop.name, _IMPORTED) + b"\n"
+
     async def _import(self, shop: Shop) -> None:
         volume = self._rng.choice(shop.volumes)
-        archive = self._applications.new_row(shop.name, b" imported") + b"\n"
+        archive = self._new_archive(shop)
         command = f"swarmpy volume import --overwrite --stop {volume} -"
         result = await self._run(shop.user, command, {volume: frozenset([archive])}, archive)
         if result.output.code and not result.is_disturbed:
@@ -364,18 +427,57 @@ class Owner:
         way = self._remember(shop, found[0], {volume: old}, "volume rm")
         if shop.user != DEPLOYER:
             await self._try_as_deployer(way, volume)
+        if shop.name == LOOKALIKE:  # that name is refused from now on
+            self.shops.remove(shop)
+            self._ways_back = [one for one in self._ways_back if one.stack != shop.name]
+            return
         is_restored = self._rng.random() < 0.5
         if is_restored and (output := await run(shop.user, way.command)).code:
             self._violate("way-back", f"{way} failed: {output.text}")
-        await self._deploy(shop)
+        deployment = await self._deploy(shop)
         await self._cluster.settle()
         self._check(way.command, {volume: old if is_restored else frozenset([b""])}, start, succeeded=True)
+        if not is_restored:
+            lost = Replacement(volume, min(old), b"", start, start)
+            await self._note_ways_back(shop, Result(deployment, is_disturbed=False, replacements=[lost]))
 
     async def _try_as_deployer(self, way: WayBack, volume: str) -> None:
-        """Have the deployer ask for a removed volume of the other stack, whose name begins with hers."""
-        for command in (way.command, f"swarmpy snapshot restore --as acme_copy {volume}"):
+        """Have the deployer ask for a removed volume of the other stack."""
+        for command in (
+            way.command,
+            f"swarmpy snapshot restore {volume}",
+            f"swarmpy snapshot restore --as acme_copy {volume}",
+        ):
             if not (await self._cluster.run_cli(DEPLOYER, command)).code:
                 self._violate("own-rows", f"the deployer of another stack has run '{command}'")
+
+    async def _lose(self, machine: SimMachine) -> None:
+        """Lose a worker for good, and do what `explain` says. Only rows after the last snapshot may go."""
+        run = self._cluster.run_cli
+        start = self._ledger.now
+        await self._run(OWNER, "swarmpy snapshot create", {}, may_disturb=False)
+        homeless = [
+            one for shop in self.shops for one in shop.volumes if self._applications.home_of(one) is machine
+        ]
+        machine.auto_restart = False
+        machine.kill(power=True)
+        machine.snapshot_files.wipe()
+        machine.restart_on_heal = False
+        self.counts["lost nodes"] += 1
+        promised = {volume: self._ledger.between(volume, start) for volume in homeless}
+        await asyncio.sleep(NODE_DOWN_SECONDS)
+        for shop in self.shops:
+            for service, names in VOLUMES.items():
+                if f"{shop.name}_{names[0]}" in homeless:
+                    advice = await run(OWNER, f"swarmpy explain {shop.name}_{service}")
+                    found = _RESTORE.search(advice.text)
+                    if not found or (await run(OWNER, found[0])).code:
+                        self._violate(
+                            "way-back", f"the advice for a lost volume does not work: {advice.text}"
+                        )
+        await run(OWNER, f"swarmpy node rm {machine.name}")
+        await self._cluster.settle()
+        self._check(f"the loss of {machine.name}", promised, start, succeeded=True)
 
     async def _skip_time(self, _shop: Shop) -> None:
         seconds = HOUR * self._rng.choice((2, 26, 26, 72, 140))
@@ -384,3 +486,7 @@ class Owner:
         for machine in self._sim.machines.values():
             machine.clock.jump(int(seconds * 1e9))
         await self._run(OWNER, "swarmpy snapshot create", {}, may_disturb=False)
+
+
+def _ledger_time(timestamp: str) -> float:
+    return datetime.fromisoformat(timestamp).timestamp() - EPOCH_NS / 1e9

@@ -83,6 +83,8 @@ class Applications:
         self._rows = 0
         self.starts: list[tuple[float, str, str]] = []
         """The time, the stack and the image of each start of a container."""
+        self.idle_jobs: set[str] = set()
+        """The images of the jobs that have run without their database."""
         for machine in sim.machines.values():
             machine.dockerd.on_start = partial(self._on_start, machine)
             machine.dockerd.on_signal = partial(self._write, machine)
@@ -122,10 +124,16 @@ class Applications:
     def _on_start(self, machine: SimMachine, container: Container) -> None:
         stack = _stack_of(container)
         self.starts.append((self._ledger.now, stack, container.image))
+        for mount in container.mounts:  # the Engine labels a volume that it creates
+            labels = mount.get("VolumeOptions", {}).get("Labels", {})
+            machine.volumes.labels.setdefault(mount["Source"], dict(labels))
         if container.written_volumes:
             self._write(machine, container)
             return
-        for database in self.running(stack, "db"):
+        databases = self.running(stack, "db")
+        if not databases:
+            self.idle_jobs.add(container.image)
+        for database in databases:
             self._append(*database, migration_of(container.image))
 
     def _write(self, machine: SimMachine, container: Container) -> None:
