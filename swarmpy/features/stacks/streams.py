@@ -237,8 +237,8 @@ def _ways_back(state: ClusterState, scope: SnapshotScope, kept: kept_data.Kept) 
     if reason := coverage.why_not_undoable(state, scope.stack, stored, state.at + 1):
         yield f"a rollback cannot return all of this stack's data: {reason}"
         return
-    command = f"swarmpy stack rollback --data --to {scope.release - 1} {scope.stack}"
-    yield f"to undo this release with its data: {command}"
+    if command := data.undo_command(state, Release(id="", stack=scope.stack, number=scope.release)):
+        yield f"to undo this release with its data: {command}"
     failure = data.unrepaired_failure(state, scope.stack)
     if failure is not None and data.is_undoable(state, failure):
         command = data.undo_command(state, failure)

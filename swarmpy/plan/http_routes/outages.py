@@ -70,7 +70,7 @@ def _advice(state: ClusterState, service: Service) -> str:
         and not update.by_user
         and _can_roll_back(state, service)
     ):
-        advice = f"run '{rollback_command(service)}'"
+        advice = f"run '{rollback_command(state, service)}'"
         may_have_migrated = status_text.update_reason(update.message) == "may-have-migrated"
         return f"if the previous version can still read its data, {advice}" if may_have_migrated else advice
     if any(log_task(task) and is_current_failure(service, task) for task in state.tasks_of(service.id)):

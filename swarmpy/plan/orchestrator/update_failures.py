@@ -96,7 +96,7 @@ def fail_update(
         reason += "; its data was put back too"
     elif not service.view.sets_failure_action and (source := _migrated_mount(state, service)):
         if not _stack_rolls_back(state, service):
-            reason += f"; {migration_note(source, rollback_command(service))}"
+            reason += f"; {migration_note(source, rollback_command(state, service))}"
             if checkpoint is not None:
                 advice = f"; otherwise {checkpoints.restore_advice(checkpoint)}"
         return _pause(service, status, PAUSED, f"update paused {reason}{advice}")
@@ -113,10 +113,13 @@ def _may_be_undone(checkpoint: Checkpoint, service: Service) -> bool:
     return is_unexposed and checkpoints.image_of(service.previous_spec) == checkpoint.image
 
 
-def rollback_command(service: Service) -> str:
-    """Return the command that undoes the service's last update."""
+def rollback_command(state: ClusterState, service: Service) -> str:
+    """Return the command that undoes the service's last update. A stack's would undo only a later release."""
     stack = service.view.labels.get(NAMESPACE_LABEL)
-    return f"swarmpy stack rollback {stack}" if stack else f"swarmpy service rollback {service.name}"
+    latest = _latest_release(state, service)
+    if stack and (latest is None or service.name in latest.changed):
+        return f"swarmpy stack rollback {stack}"
+    return f"swarmpy service rollback {service.name}"
 
 
 def migration_note(source: str, command: str) -> str:
@@ -173,11 +176,14 @@ def _describe_mount(mount: Mount) -> str:
 
 def _stack_rolls_back(state: ClusterState, service: Service) -> bool:
     """Return whether the stack's latest release is a rollback, or is atomic and so about to start one."""
-    releases = state.indexes["release", "stack"].get(service.view.labels.get(NAMESPACE_LABEL, ""), {})
-    if not releases:
+    if (latest := _latest_release(state, service)) is None:
         return False
-    latest: Release = max(releases.values(), key=lambda release: release.number)
     return bool(latest.restores) or (latest.atomic and latest.state == "running")
+
+
+def _latest_release(state: ClusterState, service: Service) -> Release | None:
+    releases = state.indexes["release", "stack"].get(service.view.labels.get(NAMESPACE_LABEL, ""), {})
+    return max(releases.values(), key=lambda release: release.number, default=None)
 
 
 def _migrated_mount(state: ClusterState, service: Service) -> str:

@@ -14,20 +14,23 @@ from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.stacks.plan.deploy import Stack, services
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.releases.problems import release_problems
+from swarmpy.features.stacks.streams import _ways_back
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.ids import derive_id
 from swarmpy.model.labels import dependencies
 from swarmpy.model.lifecycle import Role
-from swarmpy.model.objects import Release, Snapshot, VolumeRestore
+from swarmpy.model.objects import Release, Snapshot, SnapshotScope, VolumeRestore, VolumeSnapshot
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.plan.orchestrator.update_failures import rollback_command
 from swarmpy.plan.problem_types import DAY, Facts
 from swarmpy.plan.releases import history
 from swarmpy.plan.releases.data import changes_since, way_back
 from swarmpy.plan.restore import restore as restore_state
 from swarmpy.ports.audit import current_caller
+from swarmpy.streams.kept_data import Kept
 from tests.features.data_rollback.shop import HOMES, SERVICES, Shop, slow_commits
 from tests.features.rules import RULES
 
@@ -116,6 +119,37 @@ def test_a_volume_that_cannot_be_replaced_leaves_the_data_as_it_was(shop, monkey
         assert release.reason.startswith("the data is as it was: ")
         assert "Input/output error" in release.reason
         shop.assert_version(b"2")
+
+    shop.after_two_releases(scenario)
+
+
+def test_the_release_after_a_failed_rollback_prints_a_command_that_undoes_it(shop, monkeypatch):
+    async def scenario():
+        with monkeypatch.context() as broken:
+            slow_commits(broken, lambda _: True)
+            await shop.roll_back()
+            assert (await shop.ended()).state == "failed"
+        shop.is_watching = False
+        state = await shop.state()
+        entries = [VolumeSnapshot(name=one.name, node_id=one.node_id) for one in state.volumes]
+        scope = SnapshotScope(reason="release", stack="shop", release=4)
+        [line] = _ways_back(state, scope, Kept(volumes=entries))
+        await shop.deploy(3)
+        await shop.roll_back(to=int(re.search(r"--to (\d+)", line)[1]))
+        assert (await shop.ended()).state == "succeeded"
+        shop.assert_version(b"2")
+
+    shop.after_two_releases(scenario)
+
+
+def test_the_command_that_undoes_an_update_names_the_service_once_another_release_has_followed(shop):
+    async def scenario():
+        state = await shop.state()
+        assert rollback_command(state, state.service_named("shop_db")) == "swarmpy stack rollback shop"
+        await shop.submit("shop_front", 3, "web:2", env=["A=1"])
+        await shop.ended()
+        state = await shop.state()
+        assert rollback_command(state, state.service_named("shop_db")) == "swarmpy service rollback shop_db"
 
     shop.after_two_releases(scenario)
 
