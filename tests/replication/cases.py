@@ -161,6 +161,18 @@ def test_writes_without_fsync_survive_a_power_cut(cluster, writers):
         assert secondary.run(f"cd {directory}; cat open closed; rm open closed") == "open\nclosed\n"
 
 
+def test_the_schedule_stores_the_volume_under_writes(cluster):
+    """With default settings, from whichever node is the primary by now."""
+
+    def saved():
+        rows = cluster.nodes[0].api("/swarmpy/v1/snapshots")["volumes"]
+        return [(row["state"], row["error"]) for row in rows if row["node"]["name"] == primary.name]
+
+    primary, _, _ = roles(cluster)
+    wait_for("a scheduled snapshot", lambda: saved() not in ([], [("pending", "")]), 400)
+    assert saved() == [("ok", "")]
+
+
 def test_firewall_has_not_drifted_when_another_table_changes(cluster):
     labels = cluster.nodes[0].run(f"unshare --net {sys.executable} -m tests.replication.padding")
     assert set(labels.split()) == {"intact"}

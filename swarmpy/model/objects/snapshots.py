@@ -180,7 +180,7 @@ class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
     displaced: tuple[str, ...] = ()
     """The volumes whose last snapshot its retention removed, because a disk was short of room."""
     lost: tuple[str, ...] = ()
-    """Describes the ways back that its retention removed for that reason."""
+    """Describes the ways back that its retention removed for that reason. Each begins with its volume."""
     made_room: bool = False
     """Whether its retention has made room for a volume that it could not store, so that it is repeated."""
     scope: SnapshotScope | None = None

@@ -16,6 +16,11 @@ def redacted_settings(settings: SnapshotSettings) -> SnapshotSettings:
     return SnapshotSettings(repository=repository, exclude=settings.exclude, legacy_nodes=())
 
 
+def is_redacted(settings: SnapshotSettings) -> bool:
+    """Return whether these are the settings of a deployer's view."""
+    return not settings.repository.location
+
+
 def narrowed_runs(runs: Iterable[Snapshot], stacks: Collection[str], names: Set[str]) -> Iterator[Snapshot]:
     """Yield the runs that concern the volumes and bind sources `names`, with nothing about any other."""
     for run in runs:
@@ -26,4 +31,5 @@ def narrowed_runs(runs: Iterable[Snapshot], stacks: Collection[str], names: Set[
         if is_own:
             errors = (HIDDEN_CAUSE,) if scope and run.errors else ()
             bare = replace(run, progress="", retention_error="", displaced=(), stored=0, size=0, added=0)
-            yield replace(bare, errors=errors, volumes=volumes, scope=scope)
+            lost = tuple(text for text in run.lost if text.partition(" ")[0] in names)
+            yield replace(bare, errors=errors, volumes=volumes, scope=scope, lost=lost)

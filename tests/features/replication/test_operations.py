@@ -12,6 +12,7 @@ from swarmpy.features.images.manager.standby import keep_standby_images
 from swarmpy.features.replication.agent.reconciler import Reconciler
 from swarmpy.features.replication.plan import metrics, problems
 from swarmpy.features.snapshots.plan import selection
+from swarmpy.features.snapshots.plan.risks import unprotected_volumes
 from swarmpy.manager.leader_loop import LeaderLoop
 from swarmpy.manager.parts import ManagerPart
 from swarmpy.model import commands as c
@@ -25,6 +26,7 @@ from swarmpy.plan.diagnostics.drain_progress import departures
 from swarmpy.plan.problems import survival
 from swarmpy.plan.types import run_to_completion
 from swarmpy.plan.volumes import replica_notes
+from swarmpy.plan.volumes.saved import volume_entries
 from swarmpy.sim.workloads.replica_drills import secondary_loses_power
 from tests.features.replication.harness import labels, lose_the_current_copy, play, relabel, story
 
@@ -207,6 +209,19 @@ async def test_both_copies_are_shown_and_only_the_primary_is_saved_or_exported(c
         await cluster.submit(
             c.MoveVolume(id="m", name="data", node_id=cluster.node(new).id, target=cluster.node(old).id)
         )
+
+
+@story()
+async def test_the_primary_gets_snapshots_before_and_after_a_failover(cluster):
+    def is_stored_from(machine):
+        entry = volume_entries(cluster.state).get(("data", cluster.node(machine).id))
+        return entry is not None and entry.taken_at and not entry.error
+
+    primary, secondary = cluster.stage.machines
+    await cluster.until(lambda: is_stored_from(primary), within=200)
+    primary.kill(power=True)
+    await cluster.until(lambda: is_stored_from(secondary), within=300)
+    assert not list(unprotected_volumes(cluster.facts()))
 
 
 @story()

@@ -22,6 +22,7 @@ from swarmpy.model.objects import (
 from swarmpy.model.snapshots import ResticSnapshot, stored_name
 from swarmpy.model.streams.snapshots import Outcome
 from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.plan.access.snapshots import narrowed_runs, redacted_settings
 from swarmpy.plan.problem_types import DAY, HOUR, MINUTE, Facts
 from swarmpy.plan.volumes.data import classify
 from swarmpy.state.changes import Put
@@ -288,3 +289,13 @@ def test_a_previews_unnamed_volumes_are_not_stored(cluster, parent):
     report(cluster)
     listing = [LocalVolume(name=volume.name) for volume in cluster.state.volumes]
     assert (len(listing), cluster.snapshot(*listing).stored) == (2, 0 if parent else 2)
+
+
+def test_a_deployer_learns_of_its_own_volumes_only_and_gets_no_command_of_an_admin(cluster):
+    cluster.deploy(stateful())
+    run = cluster.snapshot(DATA, error="no room on w1")
+    run = replace(run, restic_id="m", lost=("data before it shrank by half", "other before it was removed"))
+    (seen,) = narrowed_runs([run], (), {"data"})
+    cluster.put(Put(seen), Put(replace(cluster.state.cluster, snapshots=redacted_settings(cluster.settings))))
+    (problem,), _ = cluster.reports()
+    assert (seen.lost, problem.name, problem.fix[:12]) == (run.lost[:1], "data", "ask an admin")

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.plan.risks import unsaved_volumes
+from swarmpy.features.snapshots.plan.risks import unprotected_volumes, unsaved_volumes
 from swarmpy.features.snapshots.plan.status import protections
 from swarmpy.model.disks import FILLING, FULL, DiskPressure
 from swarmpy.model.labels.snapshots import VOLUME_LABEL
@@ -184,15 +184,16 @@ def test_a_volume_needs_a_recent_snapshot():
     cluster.deploy(stateful())
     assert reasons() == [("data", "snapshots are turned off")]
     cluster.put(Put(replace(cluster.state.cluster, snapshots=SnapshotSettings(repository=REPOSITORY))))
-    assert reasons() == [("data", "none was taken yet")]
+    remote = "nas", "network storage and plugins are left out"
+    assert reasons() == [remote, ("data", "none was taken yet")]
     [volume] = cluster.state.volumes_named("data")
     entry = VolumeSnapshot(name="data", node_id=volume.node_id, taken_at=cluster.now, restic_id="v")
     cluster.put(
         Put(Snapshot(id="s", state="complete", restic_id="m", started_at=cluster.now, volumes=(entry,)))
     )
-    assert reasons() == []
+    assert (reasons(), list(unprotected_volumes(facts_of(cluster)))) == ([remote], [])
     cluster.now += 8 * DAY
-    assert reasons() == [("data", "the last is over 7 days old")]
+    assert [item.name for item in unprotected_volumes(facts_of(cluster))] == ["data"]
 
 
 @pytest.mark.parametrize("reason", ["image", "label", "pattern", "anonymous"])

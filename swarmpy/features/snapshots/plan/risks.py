@@ -10,6 +10,7 @@ from swarmpy.features.snapshots.plan.problems import MAX_DETAIL_LENGTH
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model.objects import SnapshotSettings
 from swarmpy.model.storage import MEMORY_TYPES
+from swarmpy.plan.access.snapshots import is_redacted
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 from swarmpy.plan.releases.history import stack_of
@@ -39,13 +40,11 @@ def unprotected_volumes(facts: Facts) -> Iterator[Problem]:
     if not (state.volumes or state.bind_sources or state.snapshots):
         return
     for (name, node_id), protection in protections(facts.wall, state).items():
-        if not _is_problem(facts, protection):
-            continue
+        if not _is_problem(facts, protection) or (is_redacted(settings) and not protection.error):
+            continue  # a deployer's view has no schedule to judge the age by
         taken_at = protection.entry.taken_at
         last = f"the last is from {short_time(taken_at)}" if taken_at else "it has none"
         reason = f"; the latest attempt failed: {protection.error}" if protection.error else ""
-        cure = f"remove the cause, and {_CREATE}" if protection.error else _CREATE
-        exclusion = shlex.quote(",".join((*settings.exclude, glob.escape(name))))
         yield Problem(
             kind="volume-snapshot",
             subject=f"{node_id}/{name}",
@@ -53,12 +52,20 @@ def unprotected_volumes(facts: Facts) -> Iterator[Problem]:
             severity="warning",
             label="No recent snapshot",
             detail=f"on node {node_name(state, node_id)}, {last}{reason}"[:MAX_DETAIL_LENGTH],
-            fix=f"{cure}. If it needs no snapshots, run: swarmpy snapshot configure --exclude {exclusion}",
+            fix=_cure(settings, name, protection),
             link="volumes",
             stack=_stack_of(state, name, node_id),
             node_id=node_id,
             delay=RETRY_TIME,
         )
+
+
+def _cure(settings: SnapshotSettings, name: str, protection: Protection) -> str:
+    if is_redacted(settings):
+        return "ask an admin, whose 'swarmpy status' shows the cause and the cure"
+    cure = f"remove the cause, and {_CREATE}" if protection.error else _CREATE
+    exclusion = shlex.quote(",".join((*settings.exclude, glob.escape(name))))  # the flag replaces the list
+    return f"{cure}. If it needs no snapshots, run: swarmpy snapshot configure --exclude {exclusion}"
 
 
 def _is_problem(facts: Facts, protection: Protection) -> bool:

@@ -54,7 +54,7 @@ def lost_ways_back(facts: Facts) -> Iterator[Problem]:
                     severity="warning",
                     label="Snapshot erased for disk space",
                     detail=f"the snapshot of {description} can no longer be restored",
-                    fix=f"to keep more, free some disk space, add a node, or {_ELSEWHERE}",
+                    fix=f"to keep more, an admin can free some disk space, add a node, or {_ELSEWHERE}",
                     link="volumes",
                     delay=0,
                     occurred_at=run.updated_at,
