@@ -260,7 +260,9 @@ class Dispatcher:
                 session.networks.busy_tasks = frozenset(message.busy)
                 session.networks.transferring_tasks = frozenset(message.transferring)
                 self._gaps.update(self._state())
-                self._wake_nodes(self._drains.on_progress(session.node_id, session.networks))
+                self._wake_nodes(
+                    self._drains.on_progress(session.node_id, session.networks, has_answered=True)
+                )
             case m.RunningTask() if session.running_tasks is not None and not session.running_tasks.full():
                 session.running_tasks.put_nowait(message)
             case m.StatusBatch() | m.DescriptionUpdate():
@@ -411,7 +413,8 @@ class Dispatcher:
             session.seq = message.seq
             await session.send(message)
         else:  # it counts as having applied this version
-            self._wake_nodes(self._drains.on_progress(session.node_id, session.networks) - {session.node_id})
+            due = self._drains.on_progress(session.node_id, session.networks, has_answered=False)
+            self._wake_nodes(due - {session.node_id})
 
     async def _send_tasks(self, session: Session, *, full: bool) -> float | None:
         """Send changed assignments, holding back the stop of tasks that are still draining.

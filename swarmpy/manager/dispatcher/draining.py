@@ -187,13 +187,17 @@ class DrainTracker:
             self._down_since |= dict.fromkeys(down_now - down_before, self._clock.monotonic())
             self._down_since = {key: since for key, since in self._down_since.items() if key in down_now}
 
-    def on_progress(self, node_id: str, sync: NetworkSync) -> set[str]:
-        """Follow what a node has applied, and return the nodes whose tasks may no longer have to wait."""
+    def on_progress(self, node_id: str, sync: NetworkSync, *, has_answered: bool) -> set[str]:
+        """Follow what a node has applied, and return the nodes whose tasks may no longer have to wait.
+
+        Only an answer can end a wait for lost nodes. Otherwise two sessions would wake each other for ever.
+        """
         due = set()
         for wait in self._waits.values():
-            if node_id in wait.nodes and not wait.holds(sync):
+            has_caught_up = node_id in wait.nodes and not wait.holds(sync)
+            if has_caught_up:
                 wait.nodes.remove(node_id)
-            if not wait.nodes:
+            if not wait.nodes and (has_caught_up or has_answered):
                 due.add(wait.node_id)
         return due
 

@@ -249,3 +249,32 @@ def test_a_transfer_keeps_its_task_but_does_not_delay_the_update(monkeypatch, pa
         request.cancel()
 
     shop.run(scenario)
+
+
+def test_tasks_on_two_nodes_wait_for_an_unresponsive_one_without_waking_each_other():
+    cluster = Routed()
+
+    async def scale(replicas):
+        place = ("node.role==manager",)
+        spec = json.loads(service_spec("web", replicas=replicas, image="web:1", mark="", constraints=place))
+        spec["Labels"] = {routes.LABEL: f"{HOST},port=80,tls=off"}
+        if service := (await cluster.state()).services.get("web"):
+            await cluster.submit(
+                c.UpdateService(service="web", version=service.version, spec=json.dumps(spec))
+            )
+        else:
+            await cluster.submit(c.CreateService(id="web", spec=json.dumps(spec)))
+
+    def running():
+        containers = (one for name in MANAGERS for one in cluster.box(name).dockerd.all_containers)
+        return sum(one.state == "running" for one in containers)
+
+    async def scenario():
+        await scale(3)
+        await asyncio.sleep(8)
+        assert running() == 3
+        cluster.box("w1").kill()
+        await scale(0)
+        await cluster.until(lambda: not running(), 30)
+
+    cluster.run(scenario)
