@@ -229,7 +229,10 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
     fingerprint: str = ""
     """As long as the volume has it, this restic snapshot has its files."""
     cost: int = 0
-    """The CPU time (ns) that its node spent on it, if that may delay its next snapshot."""
+    """The CPU time (ns) that its node spent on it, if that may delay its next snapshot.
+
+    A volume that needs a long freeze is charged a day's budget.
+    """
     copy: int = 0
     """As in `VolumeRestore`. No stored manifest has it."""
     stack: str | None = None

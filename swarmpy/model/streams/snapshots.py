@@ -85,6 +85,8 @@ class SaveParams(msgspec.Struct, frozen=True, kw_only=True):
     """The volumes that changed during an earlier attempt, and are therefore copied."""
     backs_off: bool = False
     """Whether to fail at once if a freeze of these volumes has timed out lately."""
+    is_extended: bool = False
+    """Whether `freeze_timeout` is the longer limit, which a scheduled snapshot may use up once a day."""
     deferred: bool = False
     """Whether the repositories and parents follow after the freeze, which then does not depend on them."""
     holds: Holds = Holds()
@@ -125,6 +127,8 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     disturbed: bool = False
     fingerprint: str = ""
     cost: int = 0
+    too_slow: bool = False
+    """Whether it failed because its freeze has timed out, now or lately."""
     held: bool = False
     """Whether it failed because its copy is held for another snapshot or a checkpoint."""
     gone: bool = False

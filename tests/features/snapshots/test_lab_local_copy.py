@@ -4,10 +4,12 @@ import json
 import re
 import shlex
 import signal
+import sys
 import time
 
 import pytest
 
+from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
 from swarmpy.model.labels.snapshots import RELEASE_LABEL
 from tests.e2e.cluster import WEB_1, wait_until
@@ -20,6 +22,16 @@ truncate -s 1000M /var/tmp/$1 && mkfs.ext4 -q -m 0 /var/tmp/$1
 mkdir /run/small && mount -o loop /var/tmp/$1 /run/small && rm /var/tmp/$1
 mkdir /run/small/docker && cp -a /var/lib/swarmpy /run/small/swarmpy
 for name in docker swarmpy; do mount --bind /run/small/$name /var/lib/$name; done
+"""
+LARGE_VOLUME = """
+import os, sys
+os.chdir(sys.argv[1])
+for folder in range(400):
+    os.mkdir(str(folder))
+    for name in range(1000):
+        os.mknod(f"{folder}/{name}")
+with open("log", "wb") as log:
+    log.writelines([os.urandom(1 << 20)] * 2000)
 """
 WRITER = "test -e /data/schema || echo 1 >/data/schema; while :; do date >/data/tick; sleep 0.2; done"
 
@@ -127,3 +139,16 @@ def test_the_local_copy_is_the_way_back_while_both_holders_are_down(tmp_path):
         assert "--no-snapshot" in shop.undo(output, status=1)
         shop.undo(output, "--no-snapshot")
         assert shop.shell("cat /data/schema") == "1"
+
+
+def test_many_small_files_and_an_uncached_log_get_their_snapshots(tmp_path):
+    with new_lab("large", workers=0) as cluster:
+        shop = Shop(cluster, tmp_path, "m1")
+        data = "/var/lib/docker/volumes/shop_data/_data"
+        command = [sys.executable, "-c", LARGE_VOLUME, data]
+        assert labs.run_on_node(cluster.lab, "m1", command, timeout=200).returncode == 0
+        append = "while :; do echo row >>/data/log; dd if=/data/log iflag=nocache count=0; sleep 0.2; done"
+        cluster.exec_on("m1", "sh", "-c", f"({append.replace('/data', data)}) >/dev/null 2>&1 &")
+        cluster.swarmpy("snapshot", "create", seconds=400)
+        shop.deploy(2)
+        assert shop.shell("cat /data/schema") == "2"

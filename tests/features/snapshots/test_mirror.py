@@ -7,12 +7,13 @@ import random
 import shutil
 import stat
 import time
+import warnings
 from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
 
-from swarmpy.features.snapshots.adapter.live_volumes import mirror
+from swarmpy.features.snapshots.adapter.live_volumes import mirror, passes
 
 
 @pytest.fixture
@@ -85,6 +86,71 @@ def test_the_copy_equals_the_source_after_any_changes(source, seed):
         assert describe(target) == describe(source)
 
 
+def elsewhere(action):
+    """Run `action` in another process, since a watch ignores its own."""
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        child = os.fork()
+    if not child:
+        try:
+            action()
+        finally:
+            os._exit(0)
+    os.waitpid(child, 0)
+
+
+def watched_pass(source, monkeypatch, meanwhile):
+    """Make a last pass with changes after its survey, and return the paths that it has visited."""
+    monkeypatch.setattr(passes, "MIN_WATCHED_FILES", 0)
+    last = passes.LastPass(source, source.parent / "copy" / "_data")
+    last.prepare()
+    elsewhere(meanwhile)
+    visited, entry = [], last._entry
+    last._entry = lambda *arguments, **options: (visited.append(arguments[3]), entry(*arguments, **options))
+    last.run()
+    last.save()
+    last.watch.close()
+    assert last.watch.is_complete
+    assert describe(source.parent / "copy" / "_data") == describe(source)
+    return visited
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("seed", range(8))
+def test_a_watched_pass_misses_no_change(source, monkeypatch, seed):
+    rng = random.Random(seed)
+    for _ in range(6):
+        for _ in range(30):
+            change(source, rng)
+        settle()
+        copy(source)
+        for _ in range(rng.randrange(4)):
+            change(source, rng)
+        later = random.Random(rng.random())
+        watched_pass(source, monkeypatch, lambda r=later: [change(source, r) for _ in range(r.randrange(12))])
+
+
+@pytest.mark.root
+def test_a_watched_pass_visits_only_what_may_have_changed_however_it_was_written(source, monkeypatch):
+    def write():
+        memory[0] = 1
+        (source.parent / "alias").hardlink_to(source / "files" / "1")
+        (source.parent / "alias").write_text("new")
+        (source.parent / "alias").unlink()
+        (source / "files" / "2").unlink()
+
+    (source / "files").mkdir()
+    for number in range(50):
+        (source / "files" / str(number)).write_text("old")
+    with (source / "files" / "0").open("r+b") as file:
+        memory = mmap.mmap(file.fileno(), 0, trackfd=False)
+    with memory:
+        settle()
+        copy(source)
+        visited = watched_pass(source, monkeypatch, write)
+    assert {"files/0", "files/1"} <= set(visited)
+    assert len(visited) < 10
+
+
 def test_a_write_to_a_dirty_mapped_page_is_noticed(source):
     (path := source / "file").write_bytes(bytes(4096))
     with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
@@ -101,7 +167,7 @@ def test_a_write_to_a_dirty_mapped_page_is_noticed(source):
 
 def test_a_write_within_one_timestamp_is_noticed(source, monkeypatch):
     monkeypatch.setattr(mirror, "SETTLE_TIME", 3600)
-    monkeypatch.setattr(mirror, "_signature", lambda info: (info.st_ino, info.st_size, 0, 0))
+    monkeypatch.setattr(mirror, "signature_of", lambda info: (info.st_ino, info.st_size, 0, 0))
     (source / "file").write_text("old")
     copy(source)
     assert mirror.fingerprint(source, mirror.SETTLE_TIME) == ""

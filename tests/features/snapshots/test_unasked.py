@@ -6,10 +6,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from swarmpy.features.snapshots.plan.schedule import rests
 from swarmpy.features.snapshots.port.live_volumes import FreezeTimeoutError
 from swarmpy.model import commands as c
 from swarmpy.model.ids import derive_id
 from swarmpy.model.objects import Snapshot
+from swarmpy.plan.problem_types import HOUR
 from swarmpy.plan.volumes.saved import history
 from swarmpy.sim.fakes.snapshots import restic as fakes
 from swarmpy.sim.workloads.clients import service_spec
@@ -22,11 +24,14 @@ class Replicas(ClusterHarness):
     def __init__(self, monkeypatch):
         super().__init__(managers=1, workers=1)
         self.limits, self.frozen, self.most_frozen, self.times_out = [], 0, 0, False
+        self.needs = 0
         original = fakes.SimLiveVolumes.freeze
 
         @asynccontextmanager
         async def freeze(live, volumes, writers, limit):
             self.limits.append(limit)
+            if limit < self.needs:
+                raise FreezeTimeoutError("too slow")
             async with original(live, volumes, writers, limit) as found:
                 yield found
 
@@ -39,7 +44,14 @@ class Replicas(ClusterHarness):
                 raise FreezeTimeoutError("too slow")
 
         monkeypatch.setattr(fakes.SimLiveVolumes, "freeze", freeze)
+
+        async def end(freeze):
+            await original_end(freeze)
+            return self.needs
+
+        original_end = fakes._Freeze.end
         monkeypatch.setattr(fakes._Freeze, "copy", copy)
+        monkeypatch.setattr(fakes._Freeze, "end", end)
 
     async def submit(self, command):
         await self.on("m1", lambda: self.control("m1").submit(command))
@@ -81,11 +93,24 @@ def test_replicas_are_frozen_briefly_and_in_turn_unless_somebody_asks(cluster):
     cluster.run(scenario)
 
 
+def test_a_volume_that_needs_a_long_freeze_gets_it_once_a_day(cluster):
+    async def scenario():
+        await cluster.deploy()
+        cluster.needs = 4
+        await asyncio.sleep(150)
+        run = await cluster.last()
+        assert (run.state, run.stored, sorted(cluster.limits)) == ("complete", 2, [1.8, 1.8, 10, 10])
+        assert list(rests(run.volumes).values()) == [23 * HOUR] * 2
+        assert ((await cluster.snapshot(scheduled=True)).state, cluster.limits) == ("complete", [])
+
+    cluster.run(scenario)
+
+
 def test_after_a_timeout_only_a_request_freezes_again(cluster):
     async def scenario():
         await cluster.deploy()
         cluster.times_out = True
-        for freezes in (2, 0):
+        for freezes in (4, 0):
             run = await cluster.snapshot(scheduled=True)
             assert (len(cluster.limits), ["too slow" in one.error for one in run.volumes]) == (
                 freezes,

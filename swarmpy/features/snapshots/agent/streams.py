@@ -8,6 +8,7 @@ waits for the repository.
 import asyncio
 import dataclasses
 import logging
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Hashable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
@@ -51,7 +52,9 @@ QUIET_TIME = 60.0
 MEASURE_TIMEOUT = 300.0
 MAX_PASSES = 3
 SHORT_PASS = 3.0
-"""Passes before the freeze are repeated while one takes more than this many seconds."""
+"""Passes before the freeze are repeated while one takes more than this many seconds, and is under half as long as
+the one before.
+"""
 FIRST_BACKOFF, MAX_BACKOFF = 1.5 * 3600, 23 * 3600.0
 """Seconds without a scheduled freeze after one has timed out. They double each time."""
 
@@ -168,9 +171,11 @@ class SnapshotStreams:
     async def _save(self, channel: Channel, receive: Receive, params: ss.SaveParams) -> ss.SaveReply:
         failed: dict[str, str] = {}
         async with self._live.locks.held(params.volumes), self._found(params.volumes, failed) as volumes:
+            slow = []
             while len(volumes) > 1 and (timeout := self._recent_timeout(params, volumes)):
                 sizes = [await self._volumes.size(volume) for volume in volumes]
-                failed[volumes.pop(sizes.index(max(sizes))).name] = timeout.error  # the others may be in time
+                largest = volumes.pop(sizes.index(max(sizes)))  # the others may be in time
+                slow.append(ss.Outcome(name=largest.name, error=timeout.error, too_slow=True))
             began = self._live.cpu_time()
             save = _Save(self._live, self._restic, params, channel, receive, self._last_fingerprints)
             try:
@@ -179,9 +184,11 @@ class SnapshotStreams:
                         outcomes = await save.run(volumes, failed)
             except DisturbedError as error:
                 outcomes = [ss.Outcome(name=one.name, error=str(error), disturbed=True) for one in volumes]
+            except FreezeTimeoutError as error:
+                outcomes = [ss.Outcome(name=one.name, error=str(error), too_slow=True) for one in volumes]
             cost = round((self._live.cpu_time() - began) * SECOND)
             outcomes = [replace(one, cost=cost // len(outcomes)) for one in outcomes]
-            return _reply(outcomes, failed)
+            return _reply([*outcomes, *slow], failed)
 
     def _recent_timeout(self, params: ss.SaveParams, volumes: list[LocalVolume]) -> _Timeout | None:
         last = self._timeouts.get(_freeze_key(params, volumes))
@@ -195,12 +202,12 @@ class SnapshotStreams:
         key = _freeze_key(params, volumes)
         last = self._timeouts.get(key)
         if recent := self._recent_timeout(params, volumes):
-            raise VolumeError(recent.error)
+            raise FreezeTimeoutError(recent.error)
         try:
             yield
         except FreezeTimeoutError as error:
             backoff = min(2 * last.backoff, MAX_BACKOFF) if last else FIRST_BACKOFF
-            self._timeouts[key] = _Timeout(str(error), now, backoff)
+            self._timeouts[key] = _Timeout(str(error), now, MAX_BACKOFF if params.is_extended else backoff)
             raise
         self._timeouts.pop(key, None)
 
@@ -379,6 +386,7 @@ class _Save:
 
     async def _precopy(self, volumes: list[LocalVolume], failed: dict[str, str]) -> None:
         loop = asyncio.get_running_loop()
+        previous = math.inf
         for _ in range(MAX_PASSES):
             began = loop.time()
             for volume in (one for one in volumes if one.name not in failed):
@@ -386,8 +394,10 @@ class _Save:
                 self._report(doing)
                 with _noting(failed, volume.name):
                     await self._live.update_copy(volume, partial(self._report_bytes, doing))
-            if loop.time() - began < SHORT_PASS:
+            seconds = loop.time() - began
+            if not SHORT_PASS <= seconds < previous / 2:
                 return
+            previous = seconds
 
     async def _await_turn(self) -> None:
         """Wait until the other nodes with volumes of the same services are ready too."""

@@ -111,6 +111,8 @@ class Capture:
         """By node ID. A node works on one group at a time, apart from snapshot commands."""
         self._freezing = defaultdict[str, asyncio.Lock](asyncio.Lock)
         """By service name. Replicas that have a group each are frozen in turn."""
+        self._extended = set(run.required)
+        """The volumes whose groups get the longer limit for their freeze."""
         self._previous: Manifest | None = None
         self._previous_id = ""
         self._listed: dict[str, ResticSnapshot] = {}
@@ -296,6 +298,8 @@ class Capture:
         del self._activities[""]
 
     async def _save_group(self, group: selection.Group, results: Results) -> None:
+        if self._extended.intersection(selection.keys_of(group)):
+            self._extended.update(selection.keys_of(group))
         changing: dict[str, set[str]] = {node_id: set() for node_id in group}
         for attempt in range(MAX_ATTEMPTS):
             await asyncio.sleep(attempt * RETRY_INTERVAL)
@@ -308,7 +312,8 @@ class Capture:
             returned = attempt + 1 < MAX_ATTEMPTS and await self._any_returns(
                 [one for one in parts if one.lost]
             )
-            if not returned and not any(one.disturbed for part in parts for one in part.outcomes):
+            is_disturbed = any(one.disturbed for part in parts for one in part.outcomes)
+            if not (self._extend_freeze(group, parts) or returned or is_disturbed):
                 break
         for part in parts:
             for outcome in part.outcomes:
@@ -316,15 +321,26 @@ class Capture:
                 results.outcomes[key] = outcome
                 results.instants[key] = instant
 
+    def _extend_freeze(self, group: selection.Group, parts: list[Part]) -> bool:
+        """Give a scheduled snapshot a longer freeze if a brief one has timed out, and return whether to."""
+        longer = freeze_timeout(self._settings, self._run, is_extended=True) / SECOND
+        is_slow = any(one.too_slow for part in parts for one in part.outcomes)
+        if not (self._run.scheduled and is_slow and parts[0].params.freeze_timeout < longer):
+            return False
+        self._extended.update(selection.keys_of(group))
+        return True
+
     def _part(self, node_id: str, names: tuple[str, ...], changing: set[str]) -> Part:
         node = self._current(self._state.nodes[node_id])
         services = {task.service_id for task in self._state.tasks_on(node_id)}
+        is_extended = any((name, node_id) in self._extended for name in names)
         params = ss.SaveParams(
             host=self._host,
             snapshot_id=self._run.id,
             node_name=node.hostname,
             volumes=names,
-            freeze_timeout=freeze_timeout(self._settings, self._run) / SECOND,
+            freeze_timeout=freeze_timeout(self._settings, self._run, is_extended=is_extended) / SECOND,
+            is_extended=is_extended,
             backs_off=self._run.scheduled,
             command_timeout=(self._settings.command_timeout or DEFAULT_COMMAND_TIMEOUT) / SECOND,
             commands={key: text for key, text in selection.commands(self._state).items() if key in services},

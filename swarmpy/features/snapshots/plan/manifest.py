@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from swarmpy import __version__
 from swarmpy.features.snapshots.plan.owners import Owners, stack_of_entry
 from swarmpy.features.snapshots.plan.retention import shrinks
-from swarmpy.features.snapshots.plan.schedule import settings_of
+from swarmpy.features.snapshots.plan.schedule import cost_of, settings_of
 from swarmpy.features.snapshots.plan.selection import Selection
 from swarmpy.model.objects import Snapshot, VolumeSnapshot
 from swarmpy.model.snapshots import (
@@ -24,7 +24,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import EXCLUDED, Outcome
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.volumes.mounts import node_name, record_of
-from swarmpy.plan.volumes.saved import Key
+from swarmpy.plan.volumes.saved import Key, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_ERRORS = 20
@@ -107,6 +107,7 @@ def _fresh_entries(
     """Return the entries of the volumes that are really in the repository, and the errors of the others."""
     settings = settings_of(state)
     owners = Owners(state)
+    last = volume_entries(state)
     entries = {}
     errors = dict(results.selection.errors)
     for key, volume in results.selection.volumes.items():
@@ -133,7 +134,7 @@ def _fresh_entries(
             users=record.users if record else (),
             directory=found.directory,
             fingerprint=outcome.fingerprint[:MAX_FINGERPRINT_LENGTH],
-            cost=outcome.cost if settings and settings.repository.is_built_in else 0,
+            cost=cost_of(settings, run, outcome, last.get(key)) if settings else 0,
             stack=owners.of_volume(volume.name, volume.labels),
             was_restored=bool(record and record.restored_by),
         )

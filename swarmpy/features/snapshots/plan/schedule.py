@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from swarmpy.model.labels.cron import Schedule, parse_cron
 from swarmpy.model.objects import Snapshot, SnapshotSettings, VolumeSnapshot
 from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.snapshots import Outcome
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import HOUR, MINUTE
 from swarmpy.plan.volumes import folders
@@ -17,6 +18,7 @@ lazy from swarmpy.features.snapshots.plan.exclusion import excluded_names, recor
 DEFAULT_FREEZE_TIMEOUT = 10 * SECOND
 UNASKED_FREEZE_TIMEOUT = 18 * SECOND // 10
 """It leaves the thaw some time within 2 s."""
+LONG_FREEZE = 2 * SECOND
 DEFAULT_COMMAND_TIMEOUT = 1800 * SECOND
 """Short enough that a hung command makes no other volume overdue, if snapshots are hourly or rarer."""
 MIN_GRACE, MAX_GRACE = 300 * SECOND, 3600 * SECOND
@@ -25,6 +27,7 @@ FIRST_DELAY = 2 * MINUTE
 """From a volume's first task to its first snapshot, so that a database has created its files."""
 CPU_BUDGET = HOUR // 100
 """The CPU time that a node spends on scheduled snapshots in an hour."""
+DAILY_BUDGET = 24 * CPU_BUDGET
 
 
 def settings_of(state: ClusterState) -> SnapshotSettings | None:
@@ -37,10 +40,23 @@ def is_unasked(settings: SnapshotSettings, run: Snapshot) -> bool:
     return run.precedes_release or (run.scheduled and settings.repository.is_built_in)
 
 
-def freeze_timeout(settings: SnapshotSettings, run: Snapshot) -> int:
-    """Return how long the snapshot may freeze a task."""
-    default = UNASKED_FREEZE_TIMEOUT if is_unasked(settings, run) else DEFAULT_FREEZE_TIMEOUT
-    return settings.freeze_timeout or default
+def freeze_timeout(settings: SnapshotSettings, run: Snapshot, *, is_extended: bool = False) -> int:
+    """Return how long the snapshot may freeze a task. It is extended where the data would get none."""
+    is_brief = is_unasked(settings, run) and not is_extended
+    return settings.freeze_timeout or (UNASKED_FREEZE_TIMEOUT if is_brief else DEFAULT_FREEZE_TIMEOUT)
+
+
+def cost_of(settings: SnapshotSettings, run: Snapshot, outcome: Outcome, last: VolumeSnapshot | None) -> int:
+    """Return what a volume's snapshot counts in `rests`. One that needs a long freeze rests for a day.
+
+    Only a scheduled snapshot finds that out, as it has tried a brief freeze first.
+    """
+    if not settings.repository.is_built_in:
+        return 0
+    is_known = run.scheduled or (last is not None and last.cost >= DAILY_BUDGET)
+    if is_known and outcome.frozen_for > LONG_FREEZE and not settings.freeze_timeout:
+        return max(outcome.cost, DAILY_BUDGET)
+    return outcome.cost
 
 
 def next_after(settings: SnapshotSettings, instant: int) -> int:

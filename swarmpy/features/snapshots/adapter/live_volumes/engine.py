@@ -1,4 +1,4 @@
-"""`EngineLiveVolumes`: the `LiveVolumes` port, on the Engine's API and the scripts mirror.py and freezer.py.
+"""`EngineLiveVolumes`: the `LiveVolumes` port, on the Engine's API and the scripts passes.py and freezer.py.
 
 A volume's copy is in the Engine's directory for that volume, beside `_data`. No container sees it there, and
 the Engine deletes it with the volume.
@@ -23,8 +23,9 @@ from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.linux import children
 from swarmpy.adapters.volumes import copies, files
 from swarmpy.adapters.volumes.engine import volume_errors
-from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE, freezer, mirror
+from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE, freezer, mirror, passes
 from swarmpy.features.snapshots.adapter.live_volumes.binds import HostBinds, overwrite
+from swarmpy.features.snapshots.adapter.scripts import script
 from swarmpy.features.snapshots.port.live_volumes import (
     CopyLocks,
     DisturbedError,
@@ -72,10 +73,10 @@ async def _finish(process: Process) -> tuple[bytes, bytes]:
 
 @asynccontextmanager
 async def _mirror(*arguments: str | Path, urgent: bool = False) -> AsyncIterator[Process]:
-    """Run mirror.py, at low priority unless containers will be waiting for it."""
+    """Run passes.py, at low priority unless containers will be waiting for it."""
     priority = children.URGENT if urgent else children.BACKGROUND
     prefix = children.ends_with_daemon("KILL" if urgent else "INT")
-    process = await _start(priority, *prefix, *_PYTHON, mirror.__file__, *arguments)
+    process = await _start(priority, *prefix, *script(passes), *arguments)
     try:
         yield process
     finally:
@@ -86,9 +87,9 @@ async def _mirror(*arguments: str | Path, urgent: bool = False) -> AsyncIterator
 
 
 async def _result(process: Process) -> str:
-    """Wait for mirror.py, and return the rest of its output."""
+    """Wait for passes.py, and return the rest of its output."""
     output, errors = await _finish(process)
-    if process.returncode == mirror.CHANGED:
+    if process.returncode == passes.CHANGED:
         raise DisturbedError("a process outside its containers is writing to it")
     if process.returncode:
         reason = errors.decode(errors="replace").strip().rpartition("\n")[2] or "it was interrupted"
@@ -113,7 +114,7 @@ def _write_line(process: Process) -> None:
 
 
 class _Freeze:
-    """Implements `Freeze` with a waiting mirror.py."""
+    """Implements `Freeze` with a waiting passes.py."""
 
     def __init__(
         self, owner: EngineLiveVolumes, copier: Process, containers: list[str], limit: float

@@ -1,14 +1,10 @@
-"""Keeps a local copy of a directory that is being written to, and tells whether a directory has changed.
-
-    mirror.py update SOURCE TARGET ...     one pass while the writers run; prints the bytes done so far
-    mirror.py finish SOURCE TARGET ...     prints a line, waits for one, and makes the last pass
-    mirror.py fingerprint SOURCE SECONDS   prints nothing unless SOURCE has been unchanged for SECONDS
+"""Makes a directory equal to one that is being written to, and tells whether a directory has changed.
 
 A file is skipped only if its timestamps prove that it is unchanged; see `_is_settled`. Any other is compared
 with its copy, block by block. rsync needs several seconds per gigabyte for that, which is too long a freeze.
 
 Paths are resolved one name at a time and links are never followed, because a container controls the source.
-This is a script that imports only the standard library, so that it starts quickly.
+This imports only the standard library, so that the script passes.py starts quickly.
 """
 
 import ctypes
@@ -18,7 +14,6 @@ import json
 import os
 import shutil
 import stat
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -32,8 +27,6 @@ SETTLE_TIME = 2.0
 """Seconds within which a further write may leave a file's timestamps as they are."""
 MIN_RESERVE = 128 << 20
 REPORT_INTERVAL = 1.0
-CHANGED = 75
-"""The exit status if the source changed although it should not have."""
 
 _TRACKED_FILE_SYSTEMS = {0xEF53, 0x58465342, 0x9123683E, 0xF2F52010}
 """ext4, XFS, Btrfs and F2FS set a file's times at the first write to a clean mapped page. tmpfs does not."""
@@ -83,7 +76,8 @@ def regular_file(parent: int, name: str, access: int = os.O_RDONLY) -> Iterator[
             yield descriptor
 
 
-def _signature(info: os.stat_result) -> Signature:
+def signature_of(info: os.stat_result) -> Signature:
+    """Return what any change to a settled file alters."""
     return info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns
 
 
@@ -179,7 +173,8 @@ def attributes(path: str) -> dict[str, bytes]:
     return {name: os.getxattr(path, name, follow_symlinks=False) for name in names}
 
 
-def _copy_metadata(source: int, target: int, name: str, info: os.stat_result) -> None:
+def copy_metadata(source: int, target: int, name: str, info: os.stat_result) -> None:
+    """Give the target's entry the metadata of the source's."""
     set_metadata(
         f"/proc/self/fd/{target}/{name}",
         owner=(info.st_uid, info.st_gid),
@@ -242,10 +237,10 @@ class Mirror:
         with suppress(FileNotFoundError, ValueError):
             stored = json.loads(self._index.read_bytes()).get(self._boot, {})
             self._known = {path: tuple(signature) for path, signature in stored.items()}
-        self._index.unlink(missing_ok=True)  # an interrupted pass leaves nothing to trust
 
     def run(self) -> None:
         """Make the pass. The final one settles no file, because that waits for the disk."""
+        self._index.unlink(missing_ok=True)  # an interrupted pass leaves nothing to trust
         with (
             opened(str(self._source), DIRECTORY) as source,
             opened(str(self._target), DIRECTORY) as target,
@@ -261,8 +256,7 @@ class Mirror:
         self._index.write_text(json.dumps({self._boot: self._settled}))
 
     def _directory(self, source: int, target: int, prefix: str) -> None:
-        names = os.listdir(source)
-        present = set(os.listdir(target))
+        names, present = self._listings(source, target, prefix)
         for name in present.difference(names):
             _remove(target, name)
         for name in names:
@@ -271,16 +265,21 @@ class Mirror:
             except OSError as error:
                 if self._final or error.errno not in RACES:
                     raise
-        _copy_metadata(source, target, ".", os.fstat(source))
+        copy_metadata(source, target, ".", os.fstat(source))
+
+    def _listings(self, source: int, target: int, _prefix: str) -> tuple[list[str], set[str]]:
+        """Return the names to visit in the source, and those of them or to remove that the target has."""
+        return os.listdir(source), set(os.listdir(target))
 
     def _entry(self, source: int, target: int, name: str, path: str, *, exists: bool) -> None:
         info = os.lstat(name, dir_fd=source)
         self._report(0)
         self._size += info.st_blocks * 512
-        unchanged = exists and self._known.get(path) == _signature(info)
+        unchanged = exists and self._known.get(path) == signature_of(info)
         if unchanged and info.st_nlink == 1:
             self._settled[path] = self._known[path]
             return
+        self._settled.pop(path, None)
         linked = info.st_nlink > 1 and not stat.S_ISDIR(info.st_mode)
         if linked and info.st_ino in self._first_names:
             self._link(target, name, self._target / self._first_names[info.st_ino], exists=exists)
@@ -303,7 +302,9 @@ class Mirror:
                 os.symlink(os.readlink(name, dir_fd=source), name, dir_fd=target)
             elif not exists:
                 os.mknod(name, info.st_mode, info.st_rdev, dir_fd=target)
-            _copy_metadata(source, target, name, info)
+            copy_metadata(source, target, name, info)
+            if self._may_settle and info.st_ctime < time.time() - SETTLE_TIME:
+                self._settled[path] = signature_of(info)
         if linked:
             self._first_names[info.st_ino] = path
             self._taken.add(os.lstat(name, dir_fd=target).st_ino)
@@ -339,9 +340,9 @@ class Mirror:
             info = os.fstat(origin)
             settled = self._may_settle and _is_settled(origin, info, SETTLE_TIME)
             self._content(origin, copy, info)
-        _copy_metadata(source, target, name, info)
+        copy_metadata(source, target, name, info)
         if settled:
-            self._settled[path] = _signature(info)
+            self._settled[path] = signature_of(info)
 
     def _content(self, origin: int, copy: int, info: os.stat_result) -> None:
         """Write the blocks that differ. The copy has a hole wherever the file has one."""
@@ -388,7 +389,7 @@ def fingerprint(source: Path, quiet: float) -> str:
     def visit(directory: int) -> bool:
         for name in (".", *sorted(os.listdir(directory))):
             info = os.lstat(name, dir_fd=directory)
-            digest.update(repr((name, _signature(info))).encode())
+            digest.update(repr((name, signature_of(info))).encode())
             if quiet and info.st_ctime > time.time() - quiet:
                 return False
             if quiet and stat.S_ISREG(info.st_mode):
@@ -403,34 +404,3 @@ def fingerprint(source: Path, quiet: float) -> str:
 
     with opened(str(source), DIRECTORY) as root:
         return digest.hexdigest() if (not quiet or _tracks_mapped_writes(root)) and visit(root) else ""
-
-
-def _run(action: str, arguments: tuple[str, ...]) -> None:
-    if action == "fingerprint":
-        print(fingerprint(Path(arguments[0]), float(arguments[1])))  # noqa: T201  the result
-        return
-    pairs = zip(arguments[::2], arguments[1::2], strict=True)
-    mirrors = [Mirror(Path(source), Path(target), final=action == "finish") for source, target in pairs]
-    if action == "finish":
-        print("ready", flush=True)  # noqa: T201  read by the daemon
-        if not sys.stdin.readline():
-            return
-    for mirror in mirrors:
-        mirror.run()
-    print("done", flush=True)  # noqa: T201  read by the daemon
-    for mirror in mirrors:
-        mirror.save()
-
-
-def main(action: str, *arguments: str) -> None:
-    """Run an action, and exit with its error message."""
-    try:
-        _run(action, arguments)
-    except OSError as error:
-        sys.exit(CHANGED if error.errno in RACES else error.strerror)
-    except RecursionError:
-        sys.exit("its directories are nested too deeply")
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])
