@@ -243,7 +243,12 @@ class SystemDependencies:
             Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs, self.snapshots.files),
             DataRollback(self.snapshots.restic),
             Replication(drbd),
-            Checkpoints(lambda: make_checkpoint_ports(self.engine.client, self.volumes.replacers)),
+            Checkpoints(
+                lambda: make_checkpoint_ports(
+                    self.engine.client, self.snapshots.live_volumes(), self.volumes.replacers
+                ),
+                self.snapshots.restic,
+            ),
             Memory(KernelMemory()),
             Notifications(AppriseMessenger(), self.disk),
             Git(

@@ -53,7 +53,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
         Snapshots(lambda: restic(), None, None, None),  # noqa: PLW0108  tests replace it
         DataRollback(lambda: restic()),  # noqa: PLW0108
         Replication(None),
-        Checkpoints(ports=None),
+        Checkpoints(ports=None, restic=None),
         Memory(host=None),
         Notifications(AppriseMessenger(), disk=None),
         Git(lambda: GitPorts(SimGit(), SimGit()), images=None),

@@ -4,10 +4,8 @@ The receiver is rsync's client and the sender its server. Neither takes argument
 common options are part of the stream protocol: nodes of different versions must agree on them.
 """
 
-import asyncio
 import re
 import tempfile
-from dataclasses import dataclass
 from pathlib import Path
 
 from swarmpy.adapters.volumes import files
@@ -86,35 +84,6 @@ async def receive(directory: Path, link: CopyLink, kind: Pass, basis: Path | Non
         kind is not Pass.DIFFERENCE
     ):  # after a precopy too, which leaves less to flush while the tasks are down
         await files.flush(directory)
-
-
-@dataclass(frozen=True, slots=True)
-class _LocalLink:
-    """Implements `CopyLink` between two ends in this process."""
-
-    incoming: asyncio.Queue[bytes]
-    outgoing: asyncio.Queue[bytes]
-
-    async def read(self) -> bytes:
-        return await self.incoming.get()
-
-    async def write(self, data: bytes) -> None:
-        await self.outgoing.put(data)
-
-    def report(self, size: int) -> None:
-        pass
-
-
-async def copy_locally(source: Path, target: Path, kind: Pass) -> None:
-    """Run both ends of a pass on this node. Raises VolumeError."""
-    forward = asyncio.Queue[bytes](maxsize=4)
-    backward = asyncio.Queue[bytes](maxsize=4)
-    try:
-        async with TaskGroup() as group:
-            group.create_task(send(source, _LocalLink(backward, forward), kind))
-            group.create_task(receive(target, _LocalLink(forward, backward), kind))
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None
 
 
 async def _remove_extra_links(directory: Path) -> None:

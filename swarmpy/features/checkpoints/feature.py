@@ -1,6 +1,7 @@
 """Connects checkpoints to a node."""
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from swarmpy.node.feature import Feature
 lazy from swarmpy.agent.parts import AgentContext, AgentPart
@@ -11,6 +12,7 @@ lazy from swarmpy.features.checkpoints.api import CheckpointsApi
 lazy from swarmpy.features.checkpoints.leader import Driver
 lazy from swarmpy.features.checkpoints.plan import admission, problems
 lazy from swarmpy.features.checkpoints.port import CheckpointPorts
+lazy from swarmpy.features.snapshots.port.restic import Restic
 lazy from swarmpy.manager.leader_loop import LeaderContext, LeaderLoop
 lazy from swarmpy.manager.parts import ManagerContext, ManagerPart
 lazy from swarmpy.plan.rules import Rules
@@ -19,7 +21,8 @@ lazy from swarmpy.plan.rules import Rules
 class Checkpoints(Feature):
     """Copies a service's volumes before a new image runs on them, and puts them back if it fails."""
 
-    def __init__(self, ports: Callable[[], CheckpointPorts]) -> None:
+    def __init__(self, ports: Callable[[], CheckpointPorts], restic: Callable[[], Restic]) -> None:
+        self._restic = restic
         self._ports = ports
 
     @staticmethod
@@ -34,7 +37,7 @@ class Checkpoints(Feature):
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the leader's loop."""
-        return ManagerPart(LeaderLoop("checkpoints", _drive))
+        return ManagerPart(LeaderLoop("checkpoints", partial(_drive, restic=self._restic)))
 
     def agent_part(self, agent: AgentContext) -> AgentPart:
         """Return the part that makes this node's copies."""
@@ -45,7 +48,7 @@ class Checkpoints(Feature):
         return [CheckpointsApi(api)]
 
 
-async def _drive(leader: LeaderContext) -> None:
+async def _drive(leader: LeaderContext, restic: Callable[[], Restic]) -> None:
     with leader.watch(lambda _, new: bool(new.checkpoints.rows)) as watch:
         await watch.wait_until(lambda state: state.checkpoints.rows)
-    await Driver(leader).run()
+    await Driver(leader, restic).run()

@@ -1,30 +1,18 @@
-"""The interfaces to a node's copies of volumes, and to its evidence of who has reached a container."""
+"""The interfaces to putting a volume's local copy back, and to a node's evidence of who has reached it."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarmpy.model.streams.snapshots import CopyRecord
-from swarmpy.model.streams.volumes import LocalVolume, Pass
+from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
+from swarmpy.model.streams.volumes import LocalVolume
 
 
-class Copies(Protocol):
-    """One copy for each volume, which is removed with it. Methods raise VolumeError or EngineError."""
-
-    async def read(self, volume: LocalVolume) -> CopyRecord | None:
-        """Return the record of the volume's copy, or None if it has no readable one."""
-
-    async def write(self, volume: LocalVolume, record: CopyRecord) -> None:
-        """Replace the record, atomically and durably."""
-
-    async def forget(self, volume: LocalVolume) -> None:
-        """Delete the record. This works on a full disk."""
+class Exchange(Protocol):
+    """Exchanges a volume's data with its local copy. Methods raise VolumeError or EngineError."""
 
     async def check_room(self, volumes: Sequence[LocalVolume], threshold: int) -> None:
         """Fail unless copies of the measured volumes leave the disk below `threshold` percent."""
-
-    async def update(self, volume: LocalVolume, kind: Pass) -> None:
-        """Run a pass. After `Pass.VERIFY`, the copy of an idle volume is exact and on disk."""
 
     async def identity(self, volume: LocalVolume) -> int:
         """Return a number that `put_back` changes, and that neither writes nor a reboot do."""
@@ -35,8 +23,14 @@ class Copies(Protocol):
     async def set_aside(self, volume: LocalVolume, aside: str) -> None:
         """After `put_back`, see that the volume `aside` has the replaced data. This may be repeated."""
 
-    async def remove(self, volume: LocalVolume) -> None:
-        """Delete the files of the copy, and leave its record."""
+    async def old_number(self, volume: LocalVolume) -> int:
+        """Return the number of the separate copy that a checkpoint of 0.8.0 has made, or 0."""
+
+    async def adopt_old(self, volume: LocalVolume) -> None:
+        """Move that copy and its record to where the volume has no copy. This may be repeated."""
+
+    async def remove_old(self, volume: LocalVolume) -> None:
+        """Delete that copy and its record, if they exist."""
 
 
 class AccessMonitor(Protocol):
@@ -62,5 +56,6 @@ class AccessMonitor(Protocol):
 class CheckpointPorts:
     """`monitor` starts to watch the named volumes, and raises EngineError."""
 
-    copies: Copies
+    live: LiveVolumes
+    exchange: Exchange
     monitor: Callable[[tuple[str, ...]], Awaitable[AccessMonitor]]

@@ -3,6 +3,7 @@
 from typing import Literal
 
 from swarmpy.model.objects.base import Object
+from swarmpy.model.objects.volumes import VolumeRestore
 
 CheckpointPhase = Literal[
     "copying", "ready", "trial", "kept", "restoring", "restored", "skipped", "discarding"
@@ -37,6 +38,10 @@ class Checkpoint(Object, frozen=True, kw_only=True, tag="checkpoint"):
     """Whether a user asked for the latest restore."""
     suffix: str = ""
     """Follows a volume's name in the name of the volume that gets the data which a restore replaces."""
+    has_snapshot: bool = False
+    """Whether a snapshot has been queued that stores the copies."""
+    stored: tuple[VolumeRestore, ...] = ()
+    """What that has stored. A later snapshot may overwrite these copies, and a restore then fetches them."""
 
     @property
     def is_pending(self) -> bool:

@@ -152,6 +152,8 @@ class RestoreParams(msgspec.Struct, frozen=True, kw_only=True):
     repository: Repository
     snapshot: str
     target: ImportParams
+    as_copy: int = 0
+    """The number under which the files become the volume's local copy. The volume then stays as it is."""
 
 
 class WriteBackParams(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,13 +1,13 @@
 """Which local copies of volumes are a way back, so that their nodes hold them.
 
-A volume has one copy. The snapshot before a release holds it until that is stored. See
-docs/design/snapshots.md.
+A volume has one copy. The snapshot before a release and a checkpoint hold it until it is stored, or until
+the next release needs it. See docs/design/snapshots.md.
 """
 
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from swarmpy.model.objects import Snapshot
+from swarmpy.model.objects import Checkpoint, Snapshot
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import Holds
@@ -22,12 +22,14 @@ FAILURE_TIME = 24 * 3600 * SECOND
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """A copy that is a way back. With `has_failed`, it is from before a release that has failed."""
+    """A copy that is a way back."""
 
     key: Key
     number: int
     is_in_use: bool = False
+    """Whether an operation is reading or completing it."""
     has_failed: bool = False
+    """Whether the release that followed it has not succeeded, so that the next one leaves it alone."""
 
 
 def _of_snapshot(state: ClusterState, run: Snapshot) -> Iterator[Hold]:
@@ -38,6 +40,15 @@ def _of_snapshot(state: ClusterState, run: Snapshot) -> Iterator[Hold]:
         has_failed = first is not None and first.number == run.scope.release and first.state != "running"
     for key in keys:
         yield Hold(key, run.copy, is_in_use=not run.ended, has_failed=has_failed)
+
+
+def _of_checkpoint(checkpoint: Checkpoint) -> Iterator[Hold]:
+    if checkpoint.phase in ("restored", "skipped", "discarding"):
+        return
+    stored = {one.name for one in checkpoint.stored if checkpoint.phase == "kept"}
+    has_failed = checkpoint.phase != "copying" and not checkpoint.served_at
+    for name in set(checkpoint.volumes) - stored:
+        yield Hold((name, checkpoint.node_id), checkpoint.number, checkpoint.phase == "restoring", has_failed)
 
 
 def _of_restores(state: ClusterState) -> Iterator[Hold]:
@@ -55,6 +66,8 @@ def holds(state: ClusterState) -> Iterator[Hold]:
     for run in state.snapshots:
         if run.copy:
             yield from _of_snapshot(state, run)
+    for checkpoint in state.checkpoints:
+        yield from _of_checkpoint(checkpoint)
     yield from _of_restores(state)
 
 
@@ -66,7 +79,7 @@ def on_node(state: ClusterState, node_id: str, run: Snapshot | None = None) -> H
         for hold in holds(state)
         if hold.key[1] == node_id and (hold.key not in required or hold.is_in_use or hold.has_failed)
     )
-    return Holds(at=state.at, copies=tuple(sorted(kept)))
+    return Holds(at=state.at, copies=tuple(sorted(set(kept))))
 
 
 def after_failures(state: ClusterState) -> set[Key]:
@@ -74,16 +87,16 @@ def after_failures(state: ClusterState) -> set[Key]:
     return {hold.key for hold in holds(state) if hold.has_failed}
 
 
-def replaced(state: ClusterState, run: Snapshot) -> set[Key]:
-    """Return the volumes whose local copy has been overwritten for a later snapshot."""
-    later = (entry for other in state.snapshots if other.copy > run.copy for entry in other.volumes)
+def replaced(state: ClusterState, number: int) -> set[Key]:
+    """Return the volumes whose copy with this number has been overwritten for a later release."""
+    later = (entry for other in state.snapshots if other.copy > number for entry in other.volumes)
     return {(entry.name, entry.node_id) for entry in later if entry.taken_at and not entry.error}
 
 
 def manifest_of(state: ClusterState, run: Snapshot) -> Manifest:
     """Describe the snapshot's local copies as if they were stored, so that a restore can choose them."""
     assert state.cluster is not None
-    gone = replaced(state, run)
+    gone = replaced(state, run.copy)
     entries = (
         SavedVolume(
             name=one.name,
@@ -93,6 +106,7 @@ def manifest_of(state: ClusterState, run: Snapshot) -> Manifest:
             snapshot_id=run.id,
             taken_at=one.taken_at,
             copy=run.copy,
+            stack=run.scope.stack if run.scope else "",
         )
         for one in run.volumes
         if one.local and (one.name, one.node_id) not in gone

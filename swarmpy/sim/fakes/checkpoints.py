@@ -5,10 +5,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from swarmpy.features.checkpoints.port import CheckpointPorts
-from swarmpy.model.streams.snapshots import CopyRecord
-from swarmpy.model.streams.volumes import LocalVolume, Pass
+from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
+from swarmpy.model.labels.snapshots import VOLUME_LABEL
+from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.ports import VolumeError
 from swarmpy.sim.fakes.dockerd import Dockerd
+from swarmpy.sim.fakes.snapshots.restic import SimRestic
 from swarmpy.sim.fakes.volumes import VolumeStorage
 
 LATENCY = 0.1
@@ -16,35 +18,17 @@ LATENCY = 0.1
 
 
 @dataclass(frozen=True, slots=True)
-class SimCopies:
-    """Implements `Copies`."""
+class SimExchange:
+    """Implements `Exchange`. `copies` has the content of the local copies, by their directory."""
 
+    live: LiveVolumes
     storage: VolumeStorage
-
-    async def read(self, volume: LocalVolume) -> CopyRecord | None:
-        """Return the record of the volume's copy."""
-        return self.storage.copy_records.get(volume.name)
-
-    async def write(self, volume: LocalVolume, record: CopyRecord) -> None:
-        """Replace the record."""
-        await asyncio.sleep(LATENCY)
-        self.storage.copy_records[volume.name] = record
-
-    async def forget(self, volume: LocalVolume) -> None:
-        """Delete the record."""
-        self.storage.copy_records.pop(volume.name, None)
+    copies: dict[str, bytes]
 
     async def check_room(self, volumes: Sequence[LocalVolume], threshold: int) -> None:
         """Fail unless the copies fit."""
         if sum(volume.size or 0 for volume in volumes) > self.storage.free_bytes * threshold // 100:
             raise VolumeError("the node's disk has no room for it")
-
-    async def update(self, volume: LocalVolume, kind: Pass) -> None:
-        """Copy the content. An interrupted pass leaves half of it."""
-        content = self.storage.content[volume.name]
-        self.storage.copies[volume.name] = content[: len(content) // 2]
-        await asyncio.sleep(LATENCY)
-        self.storage.copies[volume.name] = content
 
     async def identity(self, volume: LocalVolume) -> int:
         """Return how often the volume's content was exchanged."""
@@ -53,20 +37,28 @@ class SimCopies:
     async def put_back(self, volume: LocalVolume, aside: str) -> None:
         """Exchange the content and the copy."""
         await asyncio.sleep(LATENCY)
-        storage = self.storage
-        name = volume.name
-        storage.content[name], storage.copies[name] = storage.copies[name], storage.content[name]
-        storage.exchanges[name] = await self.identity(volume) + 1
+        content = self.storage.content
+        path = self.live.directory(volume, copy=True)
+        content[volume.name], self.copies[path] = self.copies[path], content[volume.name]
+        self.storage.exchanges[volume.name] = await self.identity(volume) + 1
 
     async def set_aside(self, volume: LocalVolume, aside: str) -> None:
         """Make a volume of the replaced content."""
         await asyncio.sleep(LATENCY)
-        if volume.name in self.storage.copies:
-            self.storage.content[aside] = self.storage.copies.pop(volume.name)
+        path = self.live.directory(volume, copy=True)
+        if path in self.copies:
+            self.storage.content[aside] = self.copies.pop(path)
+            self.storage.labels[aside] = {VOLUME_LABEL: "false"}
 
-    async def remove(self, volume: LocalVolume) -> None:
-        """Delete the copy."""
-        self.storage.copies.pop(volume.name, None)
+    async def old_number(self, volume: LocalVolume) -> int:
+        """Return 0, because no simulated machine has run 0.8.0."""
+        return 0
+
+    async def adopt_old(self, volume: LocalVolume) -> None:
+        """Do nothing."""
+
+    async def remove_old(self, volume: LocalVolume) -> None:
+        """Do nothing."""
 
 
 class SimMonitor:
@@ -107,10 +99,12 @@ class SimMonitor:
         """Do nothing."""
 
 
-def checkpoint_ports(storage: VolumeStorage, dockerd: Dockerd) -> CheckpointPorts:
+def checkpoint_ports(
+    live: LiveVolumes, storage: VolumeStorage, restic: SimRestic, dockerd: Dockerd
+) -> CheckpointPorts:
     """Return the ports of one machine."""
 
     async def monitor(volumes: tuple[str, ...]) -> SimMonitor:
         return SimMonitor(dockerd, volumes)
 
-    return CheckpointPorts(SimCopies(storage), monitor)
+    return CheckpointPorts(live, SimExchange(live, storage, restic.directories), monitor)

@@ -211,7 +211,12 @@ class SimDependencies:
             Snapshots(lambda: self.restic, lambda: self.live_volumes, None, lambda: machine.snapshot_files),
             DataRollback(lambda: self.restic),
             Replication(machine.replicas),
-            Checkpoints(lambda: checkpoint_ports(machine.volumes, machine.dockerd)),
+            Checkpoints(
+                lambda: checkpoint_ports(
+                    self.live_volumes, machine.volumes, machine.sim.restic, machine.dockerd
+                ),
+                lambda: self.restic,
+            ),
             Memory(host=None),
             Notifications(machine.sim.messenger, self.disk),
             Git(lambda: GitPorts(machine.sim.git, machine.sim.git), images=None),

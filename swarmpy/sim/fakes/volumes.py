@@ -51,11 +51,10 @@ class VolumeStorage:
     folders: dict[str, bytes] = field(default_factory=dict)
     """The content of bind sources, by path."""
     staging: list[_Staging] = field(default_factory=list)
-    copies: dict[str, bytes] = field(default_factory=dict)
-    copy_records: dict[str, CopyRecord] = field(default_factory=dict)
     exchanges: dict[str, int] = field(default_factory=dict)
-    """These three belong to checkpoints.py."""
+    """How often a checkpoint has been put back."""
     holds: dict[str, CopyRecord] = field(default_factory=dict)
+    """The records of the local copies."""
     free_bytes: int = 1 << 40
     has_rsync: bool = True
 
@@ -220,8 +219,6 @@ class SimVolumes:
             raise EngineError(f"get {name}: no such volume", missing=True)
         self._storage.labels.pop(name, None)
         self._storage.marks.pop(name, None)
-        self._storage.copies.pop(name, None)
-        self._storage.copy_records.pop(name, None)
         self._storage.holds.pop(name, None)
         self._storage.options.pop(name, None)
 

@@ -2,8 +2,7 @@
 
 from swarmpy.features.checkpoints.agent.steps import StepRunner
 from swarmpy.features.checkpoints.agent.trial import Trial
-from swarmpy.model.streams.volumes import LocalVolume, Pass
-from swarmpy.sim.fakes.checkpoints import SimCopies
+from swarmpy.features.snapshots.agent import holds
 from swarmpy.sim.mutants.base import Patch, bug
 
 
@@ -25,10 +24,15 @@ def _restore_forgotten() -> list[Patch]:
 
 @bug("checkpoint-too-early", "a copy lacks the old task's last writes", scenario="checkpoints")
 def _too_early() -> list[Patch]:
-    original = SimCopies.update
+    async def last_pass(*_: object) -> None:
+        pass
 
-    async def update(copies: SimCopies, volume: LocalVolume, kind: Pass) -> None:
-        if kind is Pass.PRECOPY:
-            await original(copies, volume, kind)
+    return [(StepRunner, "_last_pass", last_pass)]
 
-    return [(SimCopies, "update", update)]
+
+@bug("held-copy-overwritten", "a snapshot overwrites a copy, and leaves its record", scenario="checkpoints")
+def _held_copy_overwritten() -> list[Patch]:
+    async def claim(*_: object) -> bool:
+        return True
+
+    return [(holds, "claim", claim)]

@@ -12,9 +12,11 @@ from typing import Any
 
 from swarmpy.features.checkpoints.plan import lifecycle
 from swarmpy.features.checkpoints.plan.admission import restore_command
-from swarmpy.model.commands import CreateService, UpdateService
+from swarmpy.model.commands import CreateService, StartSnapshot, UpdateService
+from swarmpy.model.ids import derive_id
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Snapshot
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.orchestrator.update import PAUSED_STATES
 from swarmpy.plan.volumes import checkpoints
@@ -96,6 +98,9 @@ class CheckpointScenario(LeaderFaultScenario):
     async def _restore(self, control: ControlPlane, state: ClusterState) -> None:
         await control.submit(restore_command(state, state.services[SERVICE]))
 
+    async def _snapshot(self, control: ControlPlane, state: ClusterState) -> None:
+        await control.submit(StartSnapshot(snapshot=Snapshot(id=derive_id("snapshot", state.version))))
+
     def _phase(self) -> str:
         checkpoint = checkpoints.of_service(self._state, SERVICE)
         return checkpoint.phase if checkpoint else ""
@@ -152,6 +157,9 @@ class CheckpointScenario(LeaderFaultScenario):
 
     async def _restore_by_hand(self, version: int) -> None:
         self._sacrificed.add(b"%d" % version)
+        if version % 2:  # the copy is then overwritten if it is stored, and the restore has to fetch it
+            await self._attempt(self._snapshot)
+            await asyncio.sleep(5)
         await self._attempt(self._restore)
         await self._strike_during("restoring")
 

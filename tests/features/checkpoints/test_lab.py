@@ -93,6 +93,21 @@ def test_a_failed_migration_undoes_itself(forge: Forge) -> None:
     assert forge.files() == {"index.html", "note"}
 
 
+@pytest.mark.restic
+def test_a_later_snapshot_reuses_the_one_copy_and_the_checkpoint_comes_back_from_the_repository(
+    forge: Forge,
+) -> None:
+    forge.run("exec", WEB, "touch", "/data/note")
+    forge.deploy("touch /data/v3; httpd -h /data; while :; do date >/data/tick; sleep 0.5; done")
+    forge.run("snapshot", "create")
+    folder = f"/var/lib/docker/volumes/{VOLUME}"
+    listing = forge.cluster.exec_on("m1", "sh", "-c", f"cd {folder}; echo swarmpy-c* swarmpy-copy/_data/v*")
+    assert listing.stdout.split() == ["swarmpy-copy", "swarmpy-copy/_data/v3"]
+    forge.run("service", "restore", WEB)
+    forge.assert_restored()
+    assert forge.files() == {"index.html", "note"}
+
+
 def test_a_writable_system_file_does_not_prevent_the_undo(forge: Forge) -> None:
     volumes = ["data:/data", "/etc/localtime:/etc/localtime"]
     assert "its data was put back too" in forge.deploy(EXITS, volumes=volumes, status=1)

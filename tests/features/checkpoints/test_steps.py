@@ -1,23 +1,38 @@
-"""A node's steps on real directories with real rsync, and on the simulator's fake, interrupted at every point."""
+"""A node's steps on real directories, and on the simulator's fakes, interrupted at every point."""
 
 import asyncio
 import itertools
+import shutil
 from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.checkpoints.adapter.copies import DirectoryCopies
+from swarmpy.features.checkpoints.adapter.exchange import DirectoryExchange
 from swarmpy.features.checkpoints.agent.steps import TOO_SLOW, StepRunner
 from swarmpy.features.checkpoints.agent.trial import UNWATCHED
 from swarmpy.features.checkpoints.port import CheckpointPorts
+from swarmpy.features.snapshots.adapter.live_volumes.engine import EngineLiveVolumes
+from swarmpy.features.snapshots.agent import holds
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.streams.checkpoints import Step
+from swarmpy.model.streams.snapshots import Holds
 from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
 from swarmpy.sim.fakes import checkpoints as fakes
+from swarmpy.sim.fakes.snapshots import restic as snapshot_fakes
 from swarmpy.sim.fakes.volumes import VolumeStorage
 
+CHANGES = {
+    "write_record",
+    "forget_record",
+    "update_copy",
+    "freeze",
+    "remove_copy",
+    "put_back",
+    "set_aside",
+    "adopt_old",
+}
 NAMES = ("data", "files")
 STEP = Step(
     action="precopy", number=5, volumes=NAMES, seconds=600, threshold=100, task="new", suffix="-failed"
@@ -34,28 +49,37 @@ class Node:
     def __init__(self, directory):
         self.directory = directory
         self.storage = VolumeStorage()
-        self.copies = DirectoryCopies(self, ()) if directory else fakes.SimCopies(self.storage)
+        self.restic = snapshot_fakes.SimRestic()
+        if directory:
+            self.live = EngineLiveVolumes(self, "", directory)
+            self.exchange = DirectoryExchange(self, ())
+        else:
+            self.live = snapshot_fakes.SimLiveVolumes("node", self.storage, None, self.restic, set())
+            self.exchange = fakes.SimExchange(self.live, self.storage, self.restic.directories)
         self.task = SimpleNamespace(desired=TaskState.READY, service_id="web")
         self.containers = ()
         self.restart()
 
     def restart(self, calls=float("inf")):
-        """Start a daemon that dies instead of making more than this many calls on the copies."""
-        copies = self.copies
+        """Start a daemon that dies instead of making more than this many changes."""
         count = itertools.count()
 
         class Mortal:
+            def __init__(self, port):
+                self.port = port
+
             def __getattr__(self, name):
-                if name not in ("read", "identity") and next(count) >= calls:
+                if name in CHANGES and next(count) >= calls:
                     raise Crash
-                return getattr(copies, name)
+                return getattr(self.port, name)
 
         state = SimpleNamespace(tasks={"new": SimpleNamespace(assigned=self.task)})
-        ports = CheckpointPorts(Mortal(), lambda _: asyncio.sleep(0, self))
+        ports = CheckpointPorts(Mortal(self.live), Mortal(self.exchange), lambda _: asyncio.sleep(0, self))
         self.runner = StepRunner(ports, self, state, {})
 
     async def run(self, action, **fields):
-        return await self.runner.run(replace(STEP, action=action, **fields))
+        outcome = await self.runner.run(replace(STEP, action=action, **fields))
+        return outcome.missing or outcome.refusal
 
     def path(self, name):
         path = self.directory / name / "_data"
@@ -88,12 +112,13 @@ class Node:
     async def check(self, *_args, **_options):
         return ""
 
-    check_incremental = close = check
+    close = check
 
 
 @pytest.fixture(params=["fake", pytest.param("real", marks=pytest.mark.root)])
 def node(request, tmp_path, monkeypatch):
     monkeypatch.setattr(fakes, "LATENCY", 0.001)
+    monkeypatch.setattr(snapshot_fakes, "LATENCY", 0.001)
     made = Node(tmp_path if request.param == "real" else None)
     made.write(b"old")
     return made
@@ -132,7 +157,7 @@ async def test_a_crash_in_a_restore_leaves_one_version_and_loses_neither(node, c
 
 
 async def test_an_incomplete_or_discarded_copy_is_never_put_back(node):
-    node.restart(calls=7)
+    node.restart(calls=4)
     with pytest.raises(Crash):
         await node.run("complete")
     node.restart()
@@ -140,16 +165,57 @@ async def test_an_incomplete_or_discarded_copy_is_never_put_back(node):
     await node.run("discard")
     assert "no longer has the copy of volume data" in await node.run("restore", requested=True)
     assert node.read() == {b"old"}
-    assert not node.storage.copies
+    assert not node.restic.directories
     assert not (node.directory and list(node.directory.glob("*/swarmpy-*")))
 
 
 async def test_a_copy_needs_room_time_and_an_idle_volume(node):
     assert "no room" in await node.run("precopy", threshold=0)
-    assert await node.run("precopy", seconds=1e-9) == TOO_SLOW
-    node.copies = fakes.SimCopies(node.storage)  # its passes take a known time
-    node.restart()
     for action in ("precopy", "complete"):
-        assert await node.run(action, seconds=fakes.LATENCY / 10) == TOO_SLOW
+        assert await node.run(action, seconds=1e-9) == TOO_SLOW
     node.containers = (VolumeContainer(id="1", name="shell", running=True),)
     assert "in use by running container shell" in await node.run("complete")
+
+
+async def test_a_copy_that_a_snapshot_has_not_stored_stays_whole_and_its_last_pass_is_not_given_up(node):
+    await node.run("complete", number=4)
+    node.write(b"end")
+    unstored = Holds(at=9, copies=tuple((name, 4) for name in NAMES))
+    assert await node.run("precopy", holds=unstored) == ""
+    for volume in await node.find():
+        assert await holds.is_intact(node.live, volume, 4)
+    assert await node.run("complete", holds=unstored, seconds=1e-9) == ""
+    node.write(b"new")
+    assert await node.run("restore") == ""
+    assert node.read() == {b"end"}
+
+
+async def test_only_a_request_that_knows_of_a_checkpoint_can_end_its_hold(node):
+    await node.run("complete")
+    volume, _ = await node.find()
+    for stale in (Holds(), Holds(at=4), Holds(at=5, copies=(("data", 5),))):
+        assert not await holds.claim(node.live, volume, stale)
+    assert await holds.claim(node.live, volume, Holds(at=5))
+    node.write(b"new")
+    assert await node.run("restore", requested=True, stored=NAMES) == ("data",)
+    assert node.read() == {b"new"}
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("calls", range(7))
+async def test_a_checkpoint_of_0_8_0_is_put_back(tmp_path, calls):
+    node = Node(tmp_path)
+    node.write(b"old")
+    for name in NAMES:
+        shutil.copytree(node.path(name), tmp_path / name / "swarmpy-checkpoint")
+        (tmp_path / name / "swarmpy-checkpoint.json").write_text('{"number":5,"state":"complete"}')
+        shutil.copytree(node.path(name), tmp_path / name / "swarmpy-copy" / "_data")
+        (tmp_path / name / "swarmpy-copy" / "_data" / "db").write_bytes(b"of a later snapshot")
+    node.write(b"new")
+    node.restart(calls)
+    with pytest.raises(Crash):
+        await node.run("restore", requested=True)
+    node.restart()
+    assert await node.run("restore", requested=True) == ""
+    assert (node.read(), node.read("-failed")) == ({b"old"}, {b"new"})
+    assert not list(tmp_path.glob("*/swarmpy-checkpoint*"))

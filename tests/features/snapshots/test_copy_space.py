@@ -9,7 +9,7 @@ from swarmpy.adapters.clock import SystemClock
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.volumes.engine import EngineVolumes
 from swarmpy.agent.local_state import LocalState
-from swarmpy.features.checkpoints.adapter.copies import DirectoryCopies
+from swarmpy.features.checkpoints.adapter.exchange import DirectoryExchange
 from swarmpy.features.disks.adapter.resources import ProcResources
 from swarmpy.features.disks.agent.monitor import DiskMonitor
 from swarmpy.features.disks.port import DiskPorts
@@ -82,7 +82,7 @@ async def test_only_an_unused_copy_gives_way_to_other_work(disk, need):
             async with EngineVolumes(disk).stage(150 * MIB):
                 pass
         elif need == "checkpoint":
-            await DirectoryCopies(disk, []).check_room([other], 85)
+            await DirectoryExchange(disk, []).check_room([other], 85)
         else:
             await disk.live.update_copy(other, lambda _: None)
 

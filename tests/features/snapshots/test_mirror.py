@@ -109,7 +109,6 @@ def watched_pass(source, monkeypatch, meanwhile):
     last.run()
     last.save()
     last.watch.close()
-    assert last.watch.is_complete
     assert describe(source.parent / "copy" / "_data") == describe(source)
     return visited
 

@@ -11,7 +11,7 @@ from swarmpy.agent.volumes import with_cluster_errors
 from swarmpy.features.checkpoints.agent.trial import POLL_INTERVAL, Trial
 from swarmpy.features.checkpoints.port import CheckpointPorts
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.streams.checkpoints import STEP, Outcome, Step
+from swarmpy.model.streams.checkpoints import STEP, Step
 from swarmpy.plan.agent.tasks.model import Start
 from swarmpy.ports import Channel
 from swarmpy.streams import tunnel
@@ -47,15 +47,15 @@ class CheckpointPart(AgentPart):
         """Take a step. Only a precopy ends with its caller: the others must not stop halfway."""
 
         async def run() -> None:
-            refusal = await self._runner.run(step)
+            outcome = await self._runner.run(step)
             self._has_work.set()
             logger.info(
                 "checkpoint step ended: step=%s volumes=%s refusal=%r",
                 step.action,
                 ",".join(step.volumes),
-                refusal,
+                outcome.refusal,
             )
-            await channel.send(STEP.encode_reply(Outcome(end=True, refusal=refusal)))
+            await channel.send(STEP.encode_reply(outcome))
 
         if step.action == "precopy":
             await tunnel.race(run(), keep_alive(channel))

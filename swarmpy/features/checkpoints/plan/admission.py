@@ -2,10 +2,9 @@
 
 from msgspec.structs import replace
 
-from swarmpy.features.checkpoints.plan import exposure, lifecycle, scope, steps
-from swarmpy.model.commands import AdvanceCheckpoint, AnyCommand, Result, UpdateService
+from swarmpy.features.checkpoints.plan import exposure, lifecycle, scope, steps, storing
+from swarmpy.model.commands import AdvanceCheckpoint, AnyCommand, RecordSnapshot, Result, UpdateService
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.objects import Checkpoint, Service
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.admission.held_services import without_hold
@@ -40,6 +39,8 @@ def amend(now: int, state: ClusterState, command: AnyCommand, admitted: Admitted
     changes, result = admitted
     if isinstance(command, AdvanceCheckpoint):
         return admitted
+    if isinstance(command, RecordSnapshot):
+        return [*changes, *storing.record(state, command.snapshot)], result
     if not isinstance(command, UpdateService):
         return [*exposure.record(state, changes), *changes], result
     old = state.services[command.service]
@@ -152,20 +153,18 @@ def _snapshot_advice(state: ClusterState, checkpoint: Checkpoint) -> str:
         if item.created_at <= checkpoint.created_at
     )
     last = next((item for item in reversed(list(releases)) if data.may_change_data(state, item)), None)
-    if last is not None and (before := data.predecessor(state, last)):
-        command = f"swarmpy stack rollback --data --to {before.number} {checkpoint.stack}"
+    if last is not None and data.is_undoable(state, last):
+        command = data.undo_command(state, last)
         return f". To return to the snapshot from before release {last.number}, run '{command}'"
-    runs = (run for run in saved.history(state, scoped=True) if run.precedes_release and run.restic_id)
     keys = [(name, checkpoint.node_id) for name in checkpoint.volumes]
+    runs = (run for run in saved.history(state, scoped=True) if run.precedes_release and run.restic_id)
     own = [
-        run.id[:SHORT_ID_LENGTH]
-        for run in runs
-        if keys[0] in run.keys and run.created_at <= checkpoint.created_at
+        run.id for run in runs if keys[0] in run.keys and (run.copy or run.created_at) <= checkpoint.number
     ]
-    choice = own[-1] if own else "ID"
+    commands = (saved.restore_command(state, key, own[-1] if own else "ID", overwrite=True) for key in keys)
     return (
-        f". For the snapshot from before that update, see 'swarmpy snapshot ls', roll the service back, "
-        f"and run 'swarmpy snapshot restore --overwrite --at {choice} {keys[0][0]}'"
+        ". For the snapshot from before that update, see 'swarmpy snapshot ls', roll the service back, and run "
+        + " and ".join(f"'{command}'" for command in commands)
     )
 
 

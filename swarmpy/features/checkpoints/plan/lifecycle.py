@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 from msgspec.structs import replace
 
-from swarmpy.features.checkpoints.plan import scope
+from swarmpy.features.checkpoints.plan import scope, storing
 from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Checkpoint, CheckpointPhase, Service, Task, Volume, VolumeHold
@@ -34,6 +34,8 @@ def enter(now: int, checkpoint: Checkpoint, phase: CheckpointPhase, reason: str 
 
 def advance(now: int, state: ClusterState, checkpoint: Checkpoint) -> list[Change]:
     """Return the changes that are due for a checkpoint."""
+    if changes := storing.queue(now, state, checkpoint):
+        return changes
     service = state.service_named(checkpoint.service)
     match checkpoint.phase:
         case "copying" | "ready":
@@ -81,6 +83,8 @@ def _advance_pending(
         return [enter(now, checkpoint, "discarding")]
     if (needed.node_id, needed.volumes) != (checkpoint.node_id, checkpoint.volumes):
         return [enter(now, checkpoint, "discarding"), Put(needed, "the service's volumes have changed")]
+    if storing.is_needed_earlier(state, checkpoint):
+        return skip(now, checkpoint, "the copy from before a failed release is not stored yet")
     waiting = waiting_tasks(state, service)
     if any(task.node_id != checkpoint.node_id and not task.only_pulls for task in waiting):
         return skip(now, checkpoint, "its task starts on another node")
@@ -178,7 +182,13 @@ def _advance_kept(
     is_unwanted = service is not None and scope.is_turned_off(service)
     is_gone = checkpoint.node_id not in state.nodes or not any(map(state.volumes_named, checkpoint.volumes))
     has_expired = 0 < checkpoint.served_at <= now - LIFETIME and not (service and is_unsettled(service))
-    if is_unwanted or is_gone or has_expired or _needs_room(state, checkpoint):
+    if (
+        is_unwanted
+        or is_gone
+        or has_expired
+        or _needs_room(state, checkpoint)
+        or storing.is_lost(state, checkpoint)
+    ):
         return [enter(now, checkpoint, "discarding")]
     if not checkpoint.served_at and service is not None and serves(now, state, service):
         return [Put(replace(checkpoint, served_at=now), f"service {service.name} serves")]

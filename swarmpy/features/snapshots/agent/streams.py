@@ -52,8 +52,8 @@ QUIET_TIME = 60.0
 MEASURE_TIMEOUT = 300.0
 MAX_PASSES = 3
 SHORT_PASS = 3.0
-"""Passes before the freeze are repeated while one takes more than this many seconds, and is under half as long as
-the one before.
+"""Passes before the freeze are repeated while one takes more than this many seconds, and less than half
+the time of the one before.
 """
 FIRST_BACKOFF, MAX_BACKOFF = 1.5 * 3600, 23 * 3600.0
 """Seconds without a scheduled freeze after one has timed out. They double each time."""

@@ -9,7 +9,7 @@ from swarmpy.features.snapshots.plan.owners import OTHERS_DATA, Access
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
 from swarmpy.model.commands import RestoreVolumes
-from swarmpy.model.errors import NotFound
+from swarmpy.model.errors import FailedPrecondition, NotFound
 from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.objects import Repository, User
 from swarmpy.model.snapshots import (
@@ -23,6 +23,7 @@ from swarmpy.model.snapshots import (
     stored_name,
 )
 from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.releases import local_copies
 from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.saved import repositories
 from swarmpy.state.cluster_state import ClusterState
@@ -41,6 +42,10 @@ class Chooser:
     async def manifest(self) -> Manifest:
         """Return the manifest that the request means, with only the entries that the user may restore."""
         at = self._wanted.at
+        for run in self._state.snapshots:
+            is_local = any(name == self._wanted.name for name, _ in run.local_keys)
+            if is_local and isinstance(at, str) and run.id.startswith(at):
+                return self._access.narrowed(local_copies.manifest_of(self._state, run))
         with restic_errors():
             try:
                 found = await find_own_manifest(
@@ -74,6 +79,14 @@ class Chooser:
 
     async def check_exact(self, manifest: Manifest, commands: Sequence[RestoreVolumes]) -> None:
         """Refuse commands that would restore other data than the request names."""
+        own = {(one.name, one.node_id) for one in manifest.volumes}
+        targets = {(name, one.target or one.node_id) for one in commands for name in one.restores}
+        is_in_place = targets <= own and any(name == self._wanted.name for name, _ in targets)
+        if any(one.copy for one in manifest.volumes) and not is_in_place:
+            raise FailedPrecondition(
+                f"snapshot {manifest.id[:SHORT_ID_LENGTH]} is not stored yet, so it can replace only the "
+                "volume that it was taken of, on the same node: see 'swarmpy status' for the cause"
+            )
         restored = {restore.snapshot for command in commands for restore in command.restores.values()}
         for entry in (one for one in manifest.volumes if one.restic_id in restored):
             if choice.is_inexact(self._wanted, manifest, entry):

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from swarmpy.features.snapshots.plan.manifest import Results
 from swarmpy.features.snapshots.plan.selection import Selection
 from swarmpy.model.ids import derive_id
+from swarmpy.model.labels.snapshots import is_excluded
 from swarmpy.model.objects import Snapshot, VolumeSnapshot
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import Outcome
@@ -53,8 +54,8 @@ def resumed(run: Snapshot, listings: Mapping[str, Sequence[LocalVolume] | str]) 
             results.outcomes[key] = replace(outcome, error=entry.error)
         elif isinstance(listing, str):
             results.outcomes[key] = replace(outcome, error=listing)
-        elif found is None:
-            results.outcomes[key] = replace(outcome, error="it was removed with its local copy", gone=True)
+        elif found is None or is_excluded(found.labels):
+            results.outcomes[key] = replace(outcome, error="it was removed or excluded", gone=True)
     return results
 
 
@@ -65,6 +66,8 @@ def concluded(state: ClusterState, run: Snapshot, results: Results, written: Sna
     for entry in run.volumes:
         key = entry.name, entry.node_id
         outcome = results.outcomes.get(key) or Outcome(name=entry.name, error="it was removed meanwhile")
+        if outcome.gone and _belongs_to_checkpoint(state, key, run.copy):
+            continue
         result = listed.get(key) or replace(entry, taken_at=0, local=False, error=outcome.error)
         if result.error:
             errors.append(f"volume {entry.name}: {result.error}")
@@ -74,6 +77,12 @@ def concluded(state: ClusterState, run: Snapshot, results: Results, written: Sna
     return replace(
         run, state="failed" if errors else "complete", errors=tuple(errors), volumes=tuple(volumes)
     )
+
+
+def _belongs_to_checkpoint(state: ClusterState, key: Key, number: int) -> bool:
+    """Return whether a checkpoint has updated the copy or put it back, so that no way back was lost."""
+    later = (one for one in state.checkpoints if one.number >= number and one.node_id == key[1])
+    return any(key[0] in one.volumes and one.phase not in ("skipped", "discarding") for one in later)
 
 
 def split(run: Snapshot) -> list[Snapshot]:

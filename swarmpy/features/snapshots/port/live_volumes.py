@@ -140,10 +140,13 @@ class LiveVolumes(Protocol):
         """Return the record that holds the volume's copy, if it has a readable one."""
 
     async def write_record(self, volume: LocalVolume, record: CopyRecord) -> None:
-        """Replace the record, atomically and durably. Before a copy is called complete, it is on disk."""
+        """Replace the record, atomically and durably. What has been copied is flushed first."""
 
     async def forget_record(self, volume: LocalVolume) -> None:
         """Delete the record, durably. This works on a full disk."""
+
+    async def adopt_copy(self, volume: LocalVolume, staged: str) -> None:
+        """Make the staging directory `staged` the volume's copy."""
 
     async def write_back(self, volume: LocalVolume) -> None:
         """Give the volume the files of its copy, in place, which needs no space for a third one.

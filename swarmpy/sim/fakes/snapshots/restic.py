@@ -207,9 +207,11 @@ class SimLiveVolumes:
         yield
 
     async def update_copy(self, volume: LocalVolume, _progress: Callable[[int], None] | None = None) -> None:
-        """See `LiveVolumes.update_copy`."""
-        self._copies[self.directory(volume, copy=True)] = self._storage.content.get(volume.name, b"")
+        """See `LiveVolumes.update_copy`. An interrupted pass leaves half of the content."""
+        content = self._storage.content.get(volume.name, b"")
+        self._copies[self.directory(volume, copy=True)] = content[: len(content) // 2]
         await asyncio.sleep(LATENCY)
+        self._copies[self.directory(volume, copy=True)] = content
 
     async def remove_copy(self, volume: LocalVolume) -> None:
         """See `LiveVolumes.remove_copy`."""
@@ -227,6 +229,11 @@ class SimLiveVolumes:
     async def forget_record(self, volume: LocalVolume) -> None:
         """See `LiveVolumes.forget_record`."""
         self._storage.holds.pop(volume.name, None)
+
+    async def adopt_copy(self, volume: LocalVolume, staged: str) -> None:
+        """See `LiveVolumes.adopt_copy`."""
+        (staging,) = (one for one in self._storage.staging if staged.startswith(f"{one.path}/"))
+        self._copies[self.directory(volume, copy=True)] = staging.data
 
     async def write_back(self, volume: LocalVolume) -> None:
         """See `LiveVolumes.write_back`. An interruption leaves half of the content."""

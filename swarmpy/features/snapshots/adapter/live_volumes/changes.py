@@ -63,13 +63,19 @@ class Watch:
         os.close(self._root)
 
     def add_open_files(self) -> None:
-        """Count the files that any process has open or mapped."""
-        for process in filter(str.isdecimal, os.listdir("/proc")):
-            with suppress(FileNotFoundError, ProcessLookupError):
-                try:
-                    self.inodes.update(_open_inodes(process))
-                except PermissionError, LookupError:
-                    self.is_complete = False
+        """Count the files that a process has open or mapped. Init uses no volume, and may be hidden."""
+        for process in set(filter(str.isdecimal, os.listdir("/proc"))) - {"1"}:
+            if not self._add_process(process):  # one that is exiting refuses access for a moment
+                self.is_complete &= self._add_process(process)
+
+    def _add_process(self, process: str) -> bool:
+        try:
+            self.inodes.update(_open_inodes(process))
+        except FileNotFoundError, ProcessLookupError:
+            return True
+        except OSError, LookupError:
+            return False
+        return True
 
     def read(self) -> None:
         """Take in the events so far. The kernel keeps only some thousands."""

@@ -362,10 +362,10 @@ class EngineLiveVolumes:
             return await asyncio.to_thread(copies.read_record, self._copy(volume))
 
     async def write_record(self, volume: LocalVolume, record: CopyRecord) -> None:
-        """Flush a complete copy, and replace its record."""
+        """Flush what has been copied, and replace the record."""
         copy = self._copy(volume)
-        if record.state == "complete":
-            await files.flush(copy)
+        if record.state in ("copying", "complete"):
+            await files.flush(copy.parent)
         with volume_errors(f"record the copy of volume {volume.name}"):
             content = msgspec.json.encode(record)
             await asyncio.to_thread(files.write_durably, copies.record_path(copy), content)
@@ -377,13 +377,21 @@ class EngineLiveVolumes:
             path.unlink(missing_ok=True)
             await asyncio.to_thread(files.sync_directory, path.parent)
 
+    async def adopt_copy(self, volume: LocalVolume, staged: str) -> None:
+        """Move a directory of the Engine's disk into the place of the copy."""
+        await self.remove_copy(volume)
+        with volume_errors(f"replace the copy of volume {volume.name}"):
+            self._copy(volume).mkdir(mode=0o700)
+            os.rename(staged, self._copy(volume) / DATA_DIRECTORY)
+
     async def write_back(self, volume: LocalVolume) -> None:
         """Mirror the copy onto the volume, or onto the host folder that has its files."""
         source = str(self._copy(volume) / DATA_DIRECTORY)
-        target = (
-            volume.name if is_path(volume.name) else storage.bound_path(volume.options) or volume.mountpoint
-        )
-        await overwrite(await asyncio.to_thread(os.path.realpath, target), source)
+        folder = volume.name if is_path(volume.name) else storage.bound_path(volume.options)
+        real = await asyncio.to_thread(os.path.realpath, folder or volume.mountpoint)
+        if folder and real != folder:  # the link may have been changed since the copy was made
+            raise VolumeError(f"{folder} leads to {real}, so it can go back only once its snapshot is stored")
+        await overwrite(real, source)
 
     async def thaw_abandoned(self) -> None:
         """Unpause the containers of a freeze whose freezer was killed, retrying until the Engine answers."""

@@ -1,7 +1,6 @@
-"""`DirectoryCopies`: a volume's copy as a directory beside its `_data`.
+"""`DirectoryExchange`: puts a volume's local copy back by exchanging two directories.
 
-There it is on the right file system for a rename, no container or `docker volume prune` sees it, and the
-Engine deletes it with the volume. A replicated volume is a mount on `_data`, so its copy is not replicated.
+A replicated volume is a mount on `_data`, so its copy is not replicated, and its files are copied instead.
 """
 
 import asyncio
@@ -9,58 +8,40 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-import msgspec
-
 from swarmpy.adapters.docker.client import DockerClient
-from swarmpy.adapters.volumes import copies, files, rsync
+from swarmpy.adapters.volumes import copies, files
 from swarmpy.adapters.volumes.engine import RESERVED_BYTES, Replacer, create_volume, volume_errors
-from swarmpy.adapters.volumes.process import run
-from swarmpy.model import decoding
+from swarmpy.features.snapshots.adapter.live_volumes.binds import overwrite
+from swarmpy.model.errors import Unavailable
 from swarmpy.model.labels import NAMESPACE_LABEL, snapshots
-from swarmpy.model.streams.snapshots import CopyRecord
-from swarmpy.model.streams.volumes import LocalVolume, Pass
+from swarmpy.model.snapshots import DATA_DIRECTORY
+from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.ports import VolumeError
 
-DIRECTORY, RECORD = "swarmpy-checkpoint", "swarmpy-checkpoint.json"
+OLD_DIRECTORY = "swarmpy-checkpoint"
+"""Where 0.8.0 kept a checkpoint's files, beside `_data`."""
 
 
 def _paths(volume: LocalVolume) -> tuple[Path, Path]:
-    """Return the directories of the data and of the copy."""
+    """Return the directories of the data and of the copy's files."""
     data = Path(volume.mountpoint)
-    return data, data.with_name(DIRECTORY)
+    return data, data.with_name(copies.DIRECTORY) / DATA_DIRECTORY
+
+
+def _old_copy(volume: LocalVolume) -> Path:
+    return Path(volume.mountpoint).with_name(OLD_DIRECTORY)
 
 
 def _is_replicated(data: Path) -> bool:
     return data.is_mount() or files.is_placeholder(data)
 
 
-class DirectoryCopies:
-    """Implements `Copies`. `replacers` change the files of replicated volumes."""
+class DirectoryExchange:
+    """Implements `Exchange`. `replacers` change the files of replicated volumes."""
 
     def __init__(self, client: DockerClient, replacers: Sequence[Replacer]) -> None:
         self._client = client
         self._replacers = replacers
-
-    async def read(self, volume: LocalVolume) -> CopyRecord | None:
-        """Return the record of the volume's copy."""
-        path = Path(volume.mountpoint).with_name(RECORD)
-        with volume_errors(f"read the checkpoint of volume {volume.name}"):
-            try:
-                return decoding.from_json(await asyncio.to_thread(path.read_bytes), CopyRecord)
-            except FileNotFoundError, msgspec.MsgspecError:
-                return None
-
-    async def write(self, volume: LocalVolume, record: CopyRecord) -> None:
-        """Replace the record."""
-        path = Path(volume.mountpoint).with_name(RECORD)
-        with volume_errors(f"record the checkpoint of volume {volume.name}"):
-            await asyncio.to_thread(files.write_durably, path, msgspec.json.encode(record))
-
-    async def forget(self, volume: LocalVolume) -> None:
-        """Delete the record."""
-        path = Path(volume.mountpoint).with_name(RECORD)
-        with volume_errors(f"delete the checkpoint of volume {volume.name}"):
-            await asyncio.to_thread(path.unlink, missing_ok=True)
 
     async def check_room(self, volumes: Sequence[LocalVolume], threshold: int) -> None:
         """Fail unless the copies fit, and could be put back. Earlier copies are overwritten."""
@@ -83,13 +64,6 @@ class DirectoryCopies:
         if free < needed:
             raise VolumeError(f"the node's disk has no room for it below its threshold of {threshold}%")
 
-    async def update(self, volume: LocalVolume, kind: Pass) -> None:
-        """Run a pass of the incremental copy."""
-        data, copy = _paths(volume)
-        with volume_errors(f"copy volume {volume.name}"):
-            copy.mkdir(mode=0o700, exist_ok=True)
-        await rsync.copy_locally(data, copy, kind)
-
     async def identity(self, volume: LocalVolume) -> int:
         """Return the inode number of the volume's directory."""
         data, _ = _paths(volume)
@@ -108,8 +82,10 @@ class DirectoryCopies:
                     raise VolumeError(f"volume {aside} exists already")
                 await asyncio.to_thread(files.replace_directory, copy, data, overwrite=True)
                 return
-        for kind in (Pass.DIFFERENCE, Pass.VERIFY):
-            await rsync.copy_locally(data, target, kind)
+        try:
+            await overwrite(str(target.resolve()), str(data))
+        except Unavailable as error:  # only the volume for the replaced data has changed
+            raise VolumeError(error.message) from None
         for replace in self._replacers:
             if await replace(volume.name, copy, True):
                 return
@@ -127,13 +103,27 @@ class DirectoryCopies:
         labels = {key: value for key, value in volume.labels.items() if key == NAMESPACE_LABEL}
         return await create_volume(self._client, name, labels | {snapshots.VOLUME_LABEL: "false"}, {})
 
-    async def remove(self, volume: LocalVolume) -> None:
-        """Delete the files of the copy."""
+    async def old_number(self, volume: LocalVolume) -> int:
+        """Return the number in the record of 0.8.0."""
+        with volume_errors(f"read the checkpoint of volume {volume.name}"):
+            record = await asyncio.to_thread(copies.read_record, _old_copy(volume))
+        return record.number if record else 0
+
+    async def adopt_old(self, volume: LocalVolume) -> None:
+        """Rename the directory, and then the record."""
+        old = _old_copy(volume)
         _, copy = _paths(volume)
-        if not copy.exists():
-            return
-        async with run(copy, "find", ".", "-mindepth", "1", "-delete", writable=True) as find:
-            if failure := await find.failure():
-                raise VolumeError(f"cannot delete the copy of volume {volume.name}: {failure}")
-        with volume_errors(f"delete the copy of volume {volume.name}"):
-            copy.rmdir()
+        with volume_errors(f"move the checkpoint of volume {volume.name}"):
+            if old.exists():
+                copy.parent.mkdir(mode=0o700, exist_ok=True)
+                await asyncio.to_thread(files.replace_directory, old, copy, overwrite=False)
+            copies.record_path(old).replace(copies.record_path(copy.parent))
+            await asyncio.to_thread(files.sync_directory, old.parent)
+
+    async def remove_old(self, volume: LocalVolume) -> None:
+        """Delete the record, and then the directory."""
+        old = _old_copy(volume)
+        with volume_errors(f"delete the checkpoint of volume {volume.name}"):
+            copies.record_path(old).unlink(missing_ok=True)
+            if old.exists():
+                await asyncio.to_thread(shutil.rmtree, old)

@@ -1,0 +1,127 @@
+"""How a checkpoint shares its volumes' one local copy with snapshots.
+
+A snapshot stores the copy, as the last pass of the one before the release. Later snapshots may then overwrite
+it.
+"""
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.plan import scopes
+from swarmpy.features.snapshots.plan.exclusion import excluded_names
+from swarmpy.features.snapshots.plan.schedule import settings_of
+from swarmpy.model.ids import derive_id
+from swarmpy.model.objects import Checkpoint, Snapshot, SnapshotScope, VolumeRestore, VolumeSnapshot
+from swarmpy.model.streams.checkpoints import Step
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.releases import history, local_copies
+from swarmpy.plan.volumes.saved import Key, data_of
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.cluster_state import ClusterState
+
+
+def _keys(checkpoint: Checkpoint) -> set[Key]:
+    return {(name, checkpoint.node_id) for name in checkpoint.volumes}
+
+
+def _included(state: ClusterState, checkpoint: Checkpoint) -> list[str]:
+    """Return the volumes that snapshots store."""
+    if (settings := settings_of(state)) is None:
+        return []
+    return sorted(set(checkpoint.volumes) - excluded_names(state, set(checkpoint.volumes), settings.exclude))
+
+
+def queue(now: int, state: ClusterState, checkpoint: Checkpoint) -> list[Change]:
+    """Return the changes that have a complete copy stored, if that is due."""
+    if (
+        not checkpoint.has_copy
+        or checkpoint.has_snapshot
+        or not settings_of(state)
+        or not gate_is_open(state)
+    ):
+        return []
+    queued = Put(replace(checkpoint, has_snapshot=True), "its copy is stored")
+    keys = tuple((name, checkpoint.node_id) for name in _included(state, checkpoint))
+    if not keys:
+        return [queued]
+    release = _release_of(state, checkpoint)
+    taken_at = checkpoint.taken_at
+    run = Snapshot(
+        id=derive_id(checkpoint.id, "snapshot"),
+        scope=SnapshotScope(reason="release", stack=checkpoint.stack, volumes=keys, release=release),
+        requested_at=now,
+        started_at=taken_at,
+        copied_at=taken_at,
+        copy=checkpoint.number,
+        volumes=tuple(
+            VolumeSnapshot(name=key[0], node_id=key[1], taken_at=taken_at, local=True) for key in keys
+        ),
+    )
+    return [queued, Put(run, f"service {checkpoint.service} has a checkpoint")]
+
+
+def _release_of(state: ClusterState, checkpoint: Checkpoint) -> int:
+    """Return the release whose rollback gets this copy in place of the earlier one, or 0.
+
+    The earlier one stays if it is stored, and of one instant with other data of the service.
+    """
+    begun = [
+        one for one in history.releases_of(state, checkpoint.stack) if one.created_at <= checkpoint.created_at
+    ]
+    if not begun or begun[-1].data:
+        return 0
+    release = begun[-1]
+    keys = _keys(checkpoint)
+    has_other_data = not data_of(state, {checkpoint.service}).keys() <= keys
+    for run in state.snapshots:
+        if run.scope and (run.scope.stack, run.scope.release) == (release.stack, release.number):
+            is_earlier_checkpoint = run.copy >= release.created_at
+            if keys.intersection(run.keys) and (is_earlier_checkpoint or (has_other_data and run.restic_id)):
+                return 0
+    return release.number
+
+
+def record(state: ClusterState, run: Snapshot) -> Iterator[Change]:
+    """Yield the checkpoint whose copies a snapshot has just stored, with where they are."""
+    for checkpoint in state.checkpoints:
+        if run.restic_id and run.copy == checkpoint.number:
+            stored = {one.name: one for one in checkpoint.stored}
+            for entry in (one for one in run.volumes if one.restic_id and not one.error):
+                stored[entry.name] = VolumeRestore(
+                    id=checkpoint.id,
+                    snapshot=entry.restic_id,
+                    directory=entry.directory,
+                    taken_at=entry.taken_at,
+                    total=entry.size,
+                    name=entry.name,
+                    target=entry.node_id,
+                )
+            yield Put(replace(checkpoint, stored=tuple(stored.values())), "its copy is stored")
+
+
+def is_uploading(state: ClusterState, checkpoint: Checkpoint) -> bool:
+    """Return whether a snapshot is about to store one of the copies, after which they are free to change."""
+    return any(_keys(checkpoint).intersection(run.keys) for run in scopes.running(state))
+
+
+def is_needed_earlier(state: ClusterState, checkpoint: Checkpoint) -> bool:
+    """Return whether one of the copies is the way back from a failed release, and so must stay as it is."""
+    others = (hold for hold in local_copies.holds(state) if hold.number != checkpoint.number)
+    return any(hold.has_failed and hold.key in _keys(checkpoint) for hold in others)
+
+
+def is_lost(state: ClusterState, checkpoint: Checkpoint) -> bool:
+    """Return whether a later release has overwritten a copy that was not stored."""
+    stored = {(one.name, one.target) for one in checkpoint.stored}
+    return bool((_keys(checkpoint) - stored) & local_copies.replaced(state, checkpoint.number))
+
+
+def for_call(state: ClusterState, checkpoint: Checkpoint, step: Step) -> Step:
+    """Return the step with what its node must know about snapshots."""
+    return replace(
+        step,
+        holds=local_copies.on_node(state, checkpoint.node_id),
+        stored=tuple(one.name for one in checkpoint.stored),
+        keeps_copies=step.action == "discard" and len(_included(state, checkpoint)) == len(step.volumes),
+    )
