@@ -163,8 +163,8 @@ def _snapshot_advice(state: ClusterState, checkpoint: Checkpoint) -> str:
     ]
     commands = (saved.restore_command(state, key, own[-1] if own else "ID", overwrite=True) for key in keys)
     return (
-        ". For the snapshot from before that update, see 'swarmpy snapshot ls', roll the service back, and run "
-        + " and ".join(f"'{command}'" for command in commands)
+        ". For the snapshot from before that update, see 'swarmpy snapshot ls', roll the service back, "
+        "and run " + " and ".join(f"'{command}'" for command in commands)
     )
 
 
