@@ -13,6 +13,7 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
 from swarmpy.model.labels.snapshots import RELEASE_LABEL
 from tests.e2e.cluster import WEB_1, wait_until
+from tests.e2e.images import log
 from tests.e2e.private_labs import new_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.full, pytest.mark.timeout(600)]
@@ -152,3 +153,4 @@ def test_many_small_files_and_an_uncached_log_get_their_snapshots(tmp_path):
         cluster.swarmpy("snapshot", "create", seconds=400)
         shop.deploy(2)
         assert shop.shell("cat /data/schema") == "2"
+        print(*re.findall("volumes copied.*", log(cluster, "m1")), sep="\n")

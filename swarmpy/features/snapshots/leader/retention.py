@@ -88,6 +88,9 @@ class Retention:
     def _in_use(self) -> list[str]:
         state = self._leader.state
         restores = [one.restore for one in state.restoring_volumes() if one.restore]
+        for checkpoint in state.checkpoints:
+            if checkpoint.has_copy or checkpoint.phase == "restoring":
+                restores += checkpoint.stored
         for data in (item.data for item in history.running(state) if item.data):
             restores += (*data.volumes, *data.kept)
         return [restore.snapshot for restore in restores]
