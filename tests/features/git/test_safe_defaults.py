@@ -1,15 +1,20 @@
 """What a commit may not do unasked: open a database, omit a password, or put a credential in an image."""
 
+import asyncio
+from types import SimpleNamespace
+
 import pytest
 
 from swarmpy.features.git.adapter import loader
-from swarmpy.features.git.plan import status, variables
+from swarmpy.features.git.leader.follower import Follower
+from swarmpy.features.git.plan import previews, status, variables
 from swarmpy.features.git.port import LoadOptions
 from swarmpy.model import commands as c
 from swarmpy.model.objects import EnvSettings
+from swarmpy.model.specs import compact_json
 from swarmpy.plan.access.masking import suggests_credential
 from tests.features.git.commits import commits
-from tests.features.git.plan_harness import CART, REPOSITORY, SETTINGS, Harness
+from tests.features.git.plan_harness import CART, REPOSITORY, SETTINGS, Harness, service
 
 __all__ = ["commits"]
 
@@ -76,4 +81,27 @@ def test_a_stopped_preview_can_be_removed(command):
     h.poll(cart="1")
     h.submit(c.UnfollowStack(stack="shop"))
     h.submit(command)
+    assert h.previews() == {"feature/cart": True}
+
+
+def test_a_stopped_preview_loses_its_services_at_once_and_its_data_after_its_week():
+    h = Harness()
+    h.poll(cart="1")
+    h.submit(c.CreateService(id="web", spec=compact_json(service(CART))))
+    h.submit(c.UnfollowStack(stack="shop"))
+    expires_at = h.state.follows[CART].committed_at + previews.LIFETIME
+
+    async def submit(command):
+        h.submit(command)
+
+    def run_jobs():
+        leader = SimpleNamespace(now=lambda: h.now, state=h.state, submit=submit)
+        jobs, wake_at = Follower(SimpleNamespace(leader=leader))._jobs(h.state)
+        for job in jobs.values():
+            asyncio.run(job())
+        return wake_at
+
+    assert (run_jobs(), len(h.state.services), h.previews()) == (expires_at, 0, {"feature/cart": False})
+    h.now = expires_at
+    run_jobs()
     assert h.previews() == {"feature/cart": True}
