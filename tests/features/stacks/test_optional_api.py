@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from swarmpy import compose
-from swarmpy.features.images.cli import build, own_engine
+from swarmpy.features.images.cli import build
 from swarmpy.features.stacks.cli import built_images
 from tests.features.stacks.deploy_command import deploy
 
@@ -48,8 +48,8 @@ def test_platform_selects_what_is_built(tmp_path, monkeypatch, nodes, deployed, 
         if builds[0].platforms and not emulates:
             raise build.NoEmulatorError(build.EMULATION_HINT)
 
-    monkeypatch.setattr(build, "build_all", build_all)
-    monkeypatch.setattr(own_engine, "engine_for", lambda _: client)
+    monkeypatch.setattr(built_images, "build_all", build_all)
+    monkeypatch.setattr(built_images, "engine_for", lambda _: client)
     monkeypatch.setattr(built_images, "list_stack_objects", lambda *_: [{"Spec": spec}] if deployed else [])
     built_images.build(client, compose.load([str(file)], environ={}), "s", quiet=True)
     assert seen == attempts
