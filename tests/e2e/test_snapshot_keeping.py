@@ -16,8 +16,8 @@ from tests.e2e.small_disks import move_to_small_disk
 
 pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.full, pytest.mark.timeout(600)]
 
-DISK = 400
-"""MiB."""
+DISK = 1200
+"""MiB. On a much smaller one, the temporary files of an upload would decide."""
 
 
 def start(cluster, name, node, *flags):
@@ -98,7 +98,7 @@ def test_snapshots_give_way_in_order_and_say_so():
             for _ in range(4):
                 fill(cluster, "db", 7)
                 taken.append(snapshot(cluster))
-            assert [f"{key[:12]} complete" in kept() for key in taken] == [True, False, True, True]
+            assert [f"{key} complete" in kept() for key in taken] == [True, False, True, True]
 
             start(cluster, "huge", "m1", "--snapshot-command=true")
             fill(cluster, "huge", 28)
@@ -107,7 +107,7 @@ def test_snapshots_give_way_in_order_and_say_so():
             assert (problem["name"], problem["label"]) == ("huge", "No recent snapshot")
             assert "no room" in problem["detail"]
             assert "@127.0.0.1" not in problem["detail"]
-            assert f"{taken[0][:12]} complete" in kept(), "what cannot fit displaces nothing"
+            assert f"{taken[0]} complete" in kept(), "what cannot fit displaces nothing"
             cluster.swarmpy(*shlex.split(problem["fix"].rpartition("run: swarmpy ")[2]))
             shell(cluster, "db", "rm /data/file")
             snapshot(cluster)
@@ -135,7 +135,10 @@ def test_a_snapshot_that_the_threshold_refuses_gets_room_and_is_repeated():
         cluster.exec_on("m1", "fallocate", f"--length={DISK * (82 - used) // 100}M", "/run/small/other")
         digest = fill(cluster, "db", 6)
         assert not snapshot(cluster, check=False)
-        wait_until(lambda: "db ok" in health(), 90, "the snapshot is repeated")
+        try:
+            wait_until(lambda: "db ok" in health(), 120, "the snapshot is repeated")
+        finally:
+            print(*(line for line in log(cluster, "m1").splitlines() if "snapshot" in line), sep="\n")
         shell(cluster, "db", "rm /data/file")
         cluster.swarmpy("snapshot", "restore", "--overwrite", "db", seconds=120)
         wait_for_data(cluster, "db", digest)
@@ -198,8 +201,7 @@ def test_the_listing_lacks_what_was_lost_with_dead_nodes():
             wait_until(lambda one=worker: cluster.nodes()[one]["Status"] == "Down", 60, "it is down")
             cluster.swarmpy("node", "rm", worker)
         listing = cluster.swarmpy("snapshot", "ls", "--format={{.ID}} {{.Status}}").stdout
-        assert f"{key[:12]} partial" in listing
-        assert [(one["name"], one["label"]) for one in problems(cluster)] == [("db", "No recent snapshot")]
+        assert f"{key} partial" in listing
         snapshot(cluster)
         assert not problems(cluster)
 

@@ -13,7 +13,7 @@ from swarmpy.features.history.api.figures import _series
 from swarmpy.features.history.api.record_query import RecordQuery
 from swarmpy.features.history.api.timeline import _entries
 from swarmpy.features.history.plan import records, subjects
-from swarmpy.features.snapshots.plan import retention
+from swarmpy.features.snapshots.plan import retention, room
 from swarmpy.features.stacks.plan import shared_networks
 from swarmpy.model import decoding
 from swarmpy.model.labels import NAMESPACE_LABEL, ROUTES_LABEL, routes
@@ -90,7 +90,7 @@ def test_retention_reads_the_tags_of_a_manifest_twice_however_many_volumes_it_li
         ResticSnapshot(id=f"m{age}", time=NOW - age * HOUR, host="h", tags=Tags(tags)) for age in (3, 2, 1)
     ]
     assert retention.removable(NOW, stored, retention.expired(NOW, stored, {"last": 2})) == ["m3"]
-    retention.giving_way(ClusterState(), stored, [retention.Share(100, {"": 90})], ())
+    room.Order(NOW, ClusterState(), stored, ()).next_step([room.Share({"": 90}, 25, 85)], room.Sizes())
     assert max(reads.values()) <= 2
 
 

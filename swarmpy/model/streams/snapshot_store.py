@@ -54,6 +54,16 @@ class Copy(msgspec.Struct, kw_only=True):
     """When each restic snapshot was written, by ID."""
 
 
+class Refusal(msgspec.Struct, frozen=True):
+    """A write that found no room: its `added`, and the bytes that the node's copies could take just then.
+
+    That can be less than they may take afterwards, since a snapshot has a local copy and temporary files.
+    """
+
+    added: int
+    limit: int
+
+
 class Holding(msgspec.Struct, frozen=True, kw_only=True):
     """A node's copies by directory, the bytes that they may take, and its disk's size and free bytes."""
 
@@ -61,8 +71,8 @@ class Holding(msgspec.Struct, frozen=True, kw_only=True):
     limit: int
     capacity: int
     free: int
-    refused: dict[str, int] = {}
-    """By directory, the `added` of a write that found no room, until the next upload begins."""
+    refused: dict[str, Refusal] = {}
+    """By directory, the latest refusal, until the next upload begins."""
 
     @property
     def used(self) -> int:

@@ -359,7 +359,7 @@ async def test_an_upload_adds_a_quarter_at_most_and_stops_at_half_and_at_the_thr
         await save(rig, size=uploads[-1] * MIB)
     await save(rig, "")  # a manifest, or the lock with which retention frees space
     (share,) = (await measure(rig)).shares
-    assert share.refused[OWN] // MIB == uploads[-1]
+    assert share.refused[OWN].added // MIB == uploads[-1]
 
 
 async def test_uploads_that_share_a_session_are_counted_apart():

@@ -8,6 +8,7 @@ import pytest
 from swarmpy.features.snapshots.plan.room import Order, Share, Sizes
 from swarmpy.model.objects import Cluster, Snapshot, VolumeSnapshot
 from swarmpy.model.snapshots import ResticSnapshot
+from swarmpy.model.streams.snapshot_store import Refusal
 from swarmpy.plan.problem_types import DAY, HOUR
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
@@ -134,7 +135,7 @@ def test_the_pushed_images_go_before_a_way_back(disk):
 def test_history_makes_room_for_a_refused_upload_unless_that_cannot_fit(disk, size, count):
     for _ in range(6):
         disk.snapshot(a=2)
-    steps, _ = disk.give_way(ceiling=13, refused={"new": 3}, size=size)
+    steps, _ = disk.give_way(refused={"new": Refusal(3, 13)}, size=size)
     assert len(steps) == count
     assert all(step.is_for_upload for step in steps)
 
@@ -143,7 +144,7 @@ def test_history_makes_room_for_a_refused_upload_unless_that_cannot_fit(disk, si
 def test_a_way_back_goes_for_an_upload_only_if_that_then_fits(disk, size, lost):
     disk.snapshot(a=20)
     disk.snapshot(a=1)
-    assert erased(disk.give_way(ceiling=24, refused={"a": 4}, size=size)[0]) == lost
+    assert erased(disk.give_way(refused={"a": Refusal(4, 24)}, size=size)[0]) == lost
 
 
 @pytest.mark.parametrize("seed", range(200))

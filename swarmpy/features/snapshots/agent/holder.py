@@ -9,7 +9,7 @@ from swarmpy.features.snapshots.plan.placement import LIFETIME
 from swarmpy.features.snapshots.port.store import StoredFiles
 from swarmpy.features.snapshots.streams.store_link import receive_content, send_content
 from swarmpy.model import decoding
-from swarmpy.model.streams.snapshot_store import PATH, SHARE, Copy, File, Holding, Request
+from swarmpy.model.streams.snapshot_store import PATH, SHARE, Copy, File, Holding, Refusal, Request
 from swarmpy.ports import Channel, Clock
 
 
@@ -24,7 +24,7 @@ class Holder:
         self._used: int | None = None
         """The bytes of the cluster's files, or None if they must be counted again."""
         self._newest_version = 0
-        self._refused: dict[str, int] = {}
+        self._refused: dict[str, Refusal] = {}
 
     async def serve(self, channel: Channel) -> None:
         """Answer requests until the stream ends."""
@@ -110,7 +110,7 @@ class Holder:
         limit = min(holding.limit, used - request.added + holding.capacity * SHARE // 100)
         if used > limit:
             if request.added:
-                self._refused[request.directory] = max(request.added, self._refused.get(request.directory, 0))
+                self._refused[request.directory] = Refusal(request.added, limit)
             raise OSError(
                 errno.ENOSPC,
                 f"no room: snapshots may take {limit >> 20:,} MiB of its disk; free some space, "

@@ -120,8 +120,10 @@ class Retention:
             layout = await measure(self._leader)
         is_pruned = has_waited = False
         while not self._errors:
-            order = room.Order(self._now, self._leader.state, self._stored, self._in_use())
-            step = order.next_step(layout.shares, sizes)
+            step = room.Step()
+            if layout.shares:
+                order = room.Order(self._now, self._leader.state, self._stored, self._in_use())
+                step = order.next_step(layout.shares, sizes)
             if not step.ids:
                 self._run = retention.with_space(self._run, layout.space)
                 return

@@ -11,7 +11,7 @@ from swarmpy.features.snapshots.plan.room import Share
 from swarmpy.model.labels.disks import DEFAULT_THRESHOLD
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import SECOND
-from swarmpy.model.streams.snapshot_store import SHARE, Copy, Holding
+from swarmpy.model.streams.snapshot_store import SHARE, Copy, Holding, Refusal
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.lineage import predecessors
 from swarmpy.plan.volumes.mounts import node_name
@@ -239,7 +239,8 @@ def _shares(
         others = sum(loads[key].values()) - sum(sizes.values())
         holding = holdings[key]
         limit = max(holding.capacity * SHARE // 100 - others, 0)
-        yield Share(sizes, limit, max(ceiling(state, holding) - others, 0), holding.refused)
+        refused = {name: Refusal(one.added, one.limit - others) for name, one in holding.refused.items()}
+        yield Share(sizes, limit, max(ceiling(state, holding) - others, 0), refused)
 
 
 def _choose(

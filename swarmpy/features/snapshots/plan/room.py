@@ -10,6 +10,7 @@ from enum import IntEnum
 
 from swarmpy.features.snapshots.plan import retention
 from swarmpy.model.snapshots import MANIFEST, ResticSnapshot, shrinks_of, stored_name
+from swarmpy.model.streams.snapshot_store import Refusal
 from swarmpy.plan.problem_types import HOUR
 from swarmpy.plan.volumes.saved import volume_entries
 from swarmpy.state.cluster_state import ClusterState
@@ -38,18 +39,13 @@ class Share:
     """History gives way above this. One upload adds no more than this."""
     ceiling: int
     """Everything gives way above this, because the disk is then over its threshold."""
-    refused: Mapping[str, int] = field(default_factory=dict)
-    """By directory, the bytes that an upload had reached when there was no room for it."""
+    refused: Mapping[str, Refusal] = field(default_factory=dict)
+    """The uploads that found no room, by directory."""
 
     @property
     def used(self) -> int:
         """The bytes of all its directories."""
         return sum(self.sizes.values())
-
-    @property
-    def room(self) -> int:
-        """The bytes that uploads may still add."""
-        return min(2 * self.limit, self.ceiling) - self.used
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,19 +175,16 @@ class Order:
         History does if the upload may then fit. Ways back do only if all of the volume then fits.
         """
         erasable = {item.directory for item in here if self._rank(item) is not Rank.LAST}
-        at_most = share.room + sum(share.sizes[directory] for directory in erasable)
-        at_least = share.room + sum(
-            max(share.sizes[directory] - sizes.last.get(directory, 0), 0)
-            for directory in erasable
-            if directory
-        )
+        at_most = sum(share.sizes[directory] for directory in erasable)
+        at_least = sum(max(share.sizes[one] - sizes.last.get(one, 0), 0) for one in erasable if one)
         wants_history = wants_ways_back = False
         for directory in share.refused.keys() & sizes.failed.keys():
-            refused, size = share.refused[directory], sizes.failed[directory]
-            needed = max(refused, size - sizes.last.get(directory, 0))
-            if needed <= min(share.limit, at_most):
-                wants_history |= share.room < max(needed, 2 * refused)  # so that few attempts are needed
-                wants_ways_back |= bool(directory) and share.room < needed and max(size, needed) <= at_least
+            refusal, size = share.refused[directory], sizes.failed[directory]
+            room = refusal.limit - share.used
+            needed = max(refusal.added, size - sizes.last.get(directory, 0))
+            if needed <= min(share.limit, room + at_most):
+                wants_history |= room < max(needed, 2 * refusal.added)  # so that few attempts are needed
+                wants_ways_back |= bool(directory) and room < needed and max(size, needed) <= room + at_least
         return wants_history, wants_ways_back
 
     def _history(self, here: Sequence[ResticSnapshot]) -> list[str]:
