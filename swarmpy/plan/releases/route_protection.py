@@ -106,6 +106,8 @@ def _other_losses(old: Route, new: Route) -> Iterator[str]:
         yield "tls is off"
     elif old.tls != OFF and old.https_redirect and not new.https_redirect:
         yield "https-redirect is off"
+    if new.dotfiles and not old.dotfiles:
+        yield "dotfiles is on"
     if new.hsts < old.hsts:
         yield "hsts is shorter" if new.hsts else "hsts is dropped"
     if old.protocol == "https" and new.protocol != "https":

@@ -56,7 +56,7 @@ def test_stack_that_fails_still_reports_a_late_conflict(
         "warnings": ["early"],
     }
     monkeypatch.setattr(deploy, "_send_deploy", lambda *_, plan: ([step], None))
-    monkeypatch.setattr(deploy, "_read_record", lambda *_: {"warnings": []})
+    monkeypatch.setattr(deploy.releases, "read_history", lambda *_: {"warnings": [], "variables": None})
     monkeypatch.setattr(deploy, "wait_for_services", fail)
     path = tmp_path / "compose.yaml"
     path.write_text("services: {a: {image: nginx, ports: ['2222:80']}}")

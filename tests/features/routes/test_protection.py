@@ -34,6 +34,7 @@ LOOSER = [
     ("deny=10.0.0.0/8", "deny=10.0.0.0/9", "deny is narrower"),
     ("max-requests=8", "compress=true", "max-requests is dropped"),
     ("tls=auto", "tls=off", "tls is off"),
+    ("compress=true", "compress=true,dotfiles=true", "dotfiles is on"),
     ("tls=auto", "https-redirect=false", "https-redirect is off"),
     ("hsts=true", "hsts=30d", "hsts is shorter"),
     ("hsts=true", "compress=true", "hsts is dropped"),
