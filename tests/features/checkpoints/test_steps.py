@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import shutil
+from contextlib import ExitStack
 from types import SimpleNamespace
 
 import pytest
@@ -22,6 +23,7 @@ from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
 from swarmpy.sim.fakes import checkpoints as fakes
 from swarmpy.sim.fakes.snapshots import restic as snapshot_fakes
 from swarmpy.sim.fakes.volumes import VolumeStorage
+from tests.features.snapshots.small_disk import small_disk
 
 CHANGES = {
     "write_record",
@@ -219,3 +221,23 @@ async def test_a_checkpoint_of_0_8_0_is_put_back(tmp_path, calls):
     assert await node.run("restore", requested=True) == ""
     assert (node.read(), node.read("-failed")) == ({b"old"}, {b"new"})
     assert not list(tmp_path.glob("*/swarmpy-checkpoint*"))
+
+
+@pytest.mark.root
+async def test_a_mounted_volume_is_copied_out_and_in(tmp_path):
+    async def replacer(name, source, _overwrite):
+        shutil.copy(source / "db", node.path(name) / "db")
+        return True
+
+    node = Node(tmp_path)
+    node.exchange = DirectoryExchange(node, [replacer])
+    node.restart()
+    with ExitStack() as mounts:
+        for name in NAMES:
+            (tmp_path / name).mkdir()
+            mounts.enter_context(small_disk(tmp_path / name / "_data", "1m"))
+        node.write(b"old")
+        assert (await node.run("precopy"), await node.run("complete")) == ("", "")
+        node.write(b"new")
+        assert await node.run("restore") == ""
+        assert (node.read(), node.read("-failed")) == ({b"old"}, {b"new"})

@@ -9,6 +9,7 @@ import pytest
 from swarmpy.api.volumes.operations import VolumeOperations
 from swarmpy.features.data_rollback.plan.choice import choose_releases
 from swarmpy.features.history.plan.actions import action_events
+from swarmpy.features.snapshots.leader.retention import Retention
 from swarmpy.features.snapshots.plan.selection import ROLLING_BACK
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.stacks.plan.deploy import Stack, services
@@ -30,6 +31,7 @@ from swarmpy.plan.releases import history
 from swarmpy.plan.releases.data import changes_since, way_back
 from swarmpy.plan.restore import restore as restore_state
 from swarmpy.ports.audit import current_caller
+from swarmpy.sim.fakes.snapshots.restic import SimRestic
 from swarmpy.streams.kept_data import Kept
 from tests.features.data_rollback.shop import HOMES, SERVICES, Shop, slow_commits
 from tests.features.rules import RULES
@@ -301,6 +303,29 @@ def test_a_rollback_uses_the_local_copies_while_the_repository_is_down(shop, mon
         assert (await shop.ended()).state == "succeeded"
         shop.assert_version(b"1")
 
+    shop.after_two_releases(scenario)
+
+
+def test_retention_runs_between_the_attempts_of_an_upload_that_the_holders_refuse(shop, monkeypatch):
+    async def backup(restic, *arguments, **options):
+        if not retained:
+            raise ResticError("no room")
+        return await original(restic, *arguments, **options)
+
+    async def make_room(retention):
+        retained.append([(one.name, one.size > 0) for one in retention._run.volumes])
+
+    async def scenario():
+        shop.is_watching = False
+        await asyncio.sleep(10)
+        monkeypatch.setattr(SimRestic, "backup", backup)
+        monkeypatch.setattr(Retention, "_make_room", make_room)
+        await shop.submit("shop_migrate", 3, "migrate:3", job=True)
+        await asyncio.sleep(30)
+        assert sorted(retained[0]) == [("data", True), ("files", True)]
+        assert {run.state for run in (await shop.state()).snapshots} == {"complete"}
+
+    original, retained = SimRestic.backup, []
     shop.after_two_releases(scenario)
 
 

@@ -180,7 +180,7 @@ def test_a_release_waits_only_for_a_local_copy_of_its_own_stack(shop):
         assert (warnings, seconds < 1) == ([], True)
         await asyncio.sleep(30)
         shop.monkeypatch.undo()
-        await asyncio.sleep(15)
+        await asyncio.sleep(25)
         (snapshot,) = await shop.scoped()
         kept = await shop.stored(snapshot.id)
         assert kept.startswith(before)

@@ -98,12 +98,21 @@ def test_data_that_fills_much_of_a_single_disk_has_its_local_copy_as_the_way_bac
 
         before = shop.shell("md5sum /data/rows")
         output = shop.deploy(2)
-        assert shop.shell("echo lost >/data/rows; cat /data/schema") == "2"
+        assert shop.shell("echo lost | dd of=/data/rows conv=notrunc; cat /data/schema") == "2"
+
+        def is_tidy():
+            sizes = cluster.exec_on("m1", "du", "-sm", "/var/lib/swarmpy/snapshots", check=False)
+            return (
+                "snapshot ended" in log(cluster, "m1").rpartition("volumes copied")[2]
+                and int(sizes.stdout.split()[0]) < 50
+            )
+
+        wait_until(is_tidy, 120, "the upload that does not fit has been removed")
         cluster.kill("m1", "daemon")
         cluster.start("m1", "daemon")
         wait_until(cluster._is_healthy, 45, "the daemon is back")
-        shop.run("snapshot", "create", status=None)
-        shop.undo(output)
+        assert "--no-snapshot" in shop.undo(output, status=1)
+        shop.undo(output, "--no-snapshot")
         assert (shop.shell("cat /data/schema"), shop.shell("md5sum /data/rows")) == ("1", before)
 
 

@@ -150,6 +150,23 @@ def test_a_watched_pass_visits_only_what_may_have_changed_however_it_was_written
     assert len(visited) < 10
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_a_pass_over_mapped_files_misses_no_change(source, monkeypatch, seed):
+    monkeypatch.setattr(passes, "MIN_MAPPED_BYTES", 1)
+    monkeypatch.setattr(mirror, "SETTLE_TIME", 3600)
+    rng = random.Random(seed)
+    for _ in range(10):
+        for name in "abc":
+            with suppress(OSError), (source / name).open("xb") as file:
+                file.write(rng.randbytes(3 * mirror.BLOCK_BYTES))
+        last = passes.LastPass(source, copy(source))
+        last.prepare()
+        for _ in range(8):
+            change(source, rng)
+        last.run()
+        assert describe(source.parent / "copy" / "_data") == describe(source)
+
+
 def test_a_write_to_a_dirty_mapped_page_is_noticed(source):
     (path := source / "file").write_bytes(bytes(4096))
     with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as memory:

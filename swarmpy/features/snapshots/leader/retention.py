@@ -141,11 +141,9 @@ class Retention:
 
     async def _sizes(self, shares: Sequence[room.Share]) -> room.Sizes:
         """Return the sizes that decide whether erasing helps an upload that was refused."""
-        failed = {
-            volume_directory(self._cluster_id, one.node_id, one.name): one.size
-            for one in self._run.volumes
-            if one.error
-        }
+        entries = [one for one in self._run.volumes if one.error]
+        entries += (one for run in self._leader.state.snapshots for one in run.volumes if one.local)
+        failed = {volume_directory(self._cluster_id, one.node_id, one.name): one.size for one in entries}
         if self._run.errors:  # the cluster state or the images may be among them
             failed[""] = 0
         if not failed or not any(share.refused for share in shares):

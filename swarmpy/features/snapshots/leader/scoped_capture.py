@@ -72,6 +72,9 @@ class ScopedCapture(Capture):
             results = await self._read_volumes()
         await self._store_copies(results)
         run = replace(self._run, volumes=tuple(self._statuses.values()))
+        if self._repository.is_built_in and uploads.has_failed(run, results):
+            await self._measure_failed(results)
+            run = replace(run, retention="pending")  # which removes the partial upload, and makes room
         written = None
         if any(not outcome.error for outcome in results.outcomes.values()):
             written = await self._write_manifest(results)

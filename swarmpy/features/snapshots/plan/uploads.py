@@ -22,7 +22,7 @@ from swarmpy.state.cluster_state import ClusterState
 LIFETIME = 7 * DAY
 """How long a copy that cannot be stored is held. The stored snapshot would last as long."""
 MIN_DELAY, MAX_DELAY = 10 * SECOND, HOUR
-"""The bounds of the wait for the next attempt, which is a quarter of the copy's age."""
+"""The bounds of the wait for the next attempt, which is half of the copy's age."""
 
 
 def status_of(key: Key, outcome: Outcome, instant: int) -> VolumeSnapshot:
@@ -59,6 +59,12 @@ def resumed(run: Snapshot, listings: Mapping[str, Sequence[LocalVolume] | str]) 
     return results
 
 
+def has_failed(run: Snapshot, results: Results) -> bool:
+    """Return whether a node has begun to store a held copy, and the repository has not taken all of it."""
+    outcomes = (results.outcomes[key] for key in run.local_keys if key in results.outcomes)
+    return any(one.error and one.method for one in outcomes)
+
+
 def concluded(state: ClusterState, run: Snapshot, results: Results, written: Snapshot | None) -> Snapshot:
     """Return the snapshot after an attempt. `written` is what its manifest says, if it has one."""
     listed = {(one.name, one.node_id): one for one in written.volumes} if written else {}
@@ -71,7 +77,9 @@ def concluded(state: ClusterState, run: Snapshot, results: Results, written: Sna
         result = listed.get(key) or replace(entry, taken_at=0, local=False, error=outcome.error)
         if result.error:
             errors.append(f"volume {entry.name}: {result.error}")
-        volumes.append(entry if entry.local and result.error and not outcome.gone else result)
+        if entry.local and result.error and not outcome.gone:
+            result = replace(entry, size=results.selection.sizes.get(key, entry.size))
+        volumes.append(result)
     if written is not None:
         return replace(written, volumes=tuple(volumes))
     return replace(
@@ -105,19 +113,19 @@ def split(run: Snapshot) -> list[Snapshot]:
 
 
 def waiting(state: ClusterState) -> list[Snapshot]:
-    """Return the snapshots that wait for another attempt."""
-    return [run for run in state.snapshots if run.ended and run.local_keys]
+    """Return the snapshots that wait for another attempt. One that retention makes room for does not yet."""
+    return [run for run in state.snapshots if run.ended and run.local_keys and run.retention != "pending"]
 
 
 def due_at(run: Snapshot) -> int:
     """Return when the next attempt is due (wall-clock ns)."""
-    return run.ended_at + min(max((run.ended_at - run.copied_at) // 4, MIN_DELAY), MAX_DELAY)
+    return run.ended_at + min(max((run.ended_at - run.copied_at) // 2, MIN_DELAY), MAX_DELAY)
 
 
 def retried(now: int, run: Snapshot) -> Snapshot:
     """Return the snapshot queued again, or without its local copies once their time is up."""
     if now < run.copied_at + LIFETIME:
-        return replace(run, state="queued", attempts=0)
+        return replace(run, state="queued", attempts=0, retention="", retention_error="")
     error = f"it could not be stored for {LIFETIME // DAY} days"
     volumes = (
         replace(one, local=False, taken_at=0, error=error) if one.local else one for one in run.volumes

@@ -353,7 +353,9 @@ class Mirror:
             os.ftruncate(copy, size)
         sparse = info.st_blocks * 512 < size
         while True:
-            if sparse:
+            if not sparse:
+                offset = self._skip_equal(info.st_ino, copy, offset, min(size, old_size))
+            else:
                 offset = min(_next_data(origin, offset, size), _next_data(copy, offset, size))
                 offset -= offset % PAGE_BYTES if offset < size else 0
             if offset >= size or not (block := os.pread(origin, min(BLOCK_BYTES, size - offset), offset)):
@@ -367,6 +369,10 @@ class Mirror:
                 write_sparse(copy, block, offset)
             offset += len(block)
             self._report(size - offset)
+
+    def _skip_equal(self, _inode: int, _copy: int, offset: int, _end: int) -> int:
+        """Return the first offset from which a file must be read to be compared."""
+        return offset
 
     def _report(self, remaining: int) -> None:
         if not self._final and (now := time.monotonic()) >= self._next_report:

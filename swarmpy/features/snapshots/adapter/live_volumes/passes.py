@@ -5,6 +5,7 @@ finish SOURCE TARGET ...     prepares the last pass, prints a line, waits for on
 fingerprint SOURCE SECONDS   prints nothing unless SOURCE has been unchanged for SECONDS
 """
 
+import ctypes
 import mmap
 import os
 import select
@@ -26,6 +27,11 @@ LARGE_BYTES = 1 << 20
 MIN_MAPPED_BYTES = 32 << 20
 READ_INTERVAL = 500
 """How many entries are surveyed between two readings of the events."""
+_MAP_FAILED = ctypes.c_void_p(-1).value
+_libc = ctypes.CDLL(None)
+_libc.mmap.restype = ctypes.c_void_p
+_libc.mmap.argtypes = ctypes.c_void_p, ctypes.c_size_t, *[ctypes.c_int] * 3, ctypes.c_long
+_libc.memcmp.argtypes = ctypes.c_void_p, ctypes.c_void_p, ctypes.c_size_t
 
 
 class LastPass(mirror.Mirror):
@@ -40,7 +46,8 @@ class LastPass(mirror.Mirror):
         """The other paths, which are visited with all that is below them."""
         self._names: dict[str, set[str]] = {}
         """By prefix, the directories of which the pass visits only some names."""
-        self._mappings: list[mmap.mmap] = []
+        self._mappings: dict[tuple[int, int], tuple[int, int, int]] = {}
+        """By the inodes of a file and its copy, their addresses and the length that both have mapped."""
         self._spare_memory = os.sysconf("SC_PHYS_PAGES") * mmap.PAGESIZE // 2
 
     def prepare(self) -> None:
@@ -96,21 +103,36 @@ class LastPass(mirror.Mirror):
             return True
         if self._known.get(path) != mirror.signature_of(info):
             if stat.S_ISREG(info.st_mode) and MIN_MAPPED_BYTES <= info.st_size <= info.st_blocks * 512:
-                self._map(name, info.st_size, source, target)
+                self._map(source, target, name)
             return False
         self._paths[info.st_ino] = path
         self._settled[path] = self._known[path]
         return info.st_nlink == 1 and info.st_size < LARGE_BYTES
 
-    def _map(self, name: str, size: int, *directories: int) -> None:
-        """Read a file and its copy into the page cache. No program can drop pages that are mapped."""
-        if size * len(directories) > self._spare_memory:
-            return
-        self._spare_memory -= size * len(directories)
-        flags = mmap.MAP_SHARED | mmap.MAP_POPULATE
-        for directory in directories:
-            with suppress(OSError, ValueError), mirror.regular_file(directory, name) as descriptor:
-                self._mappings.append(mmap.mmap(descriptor, 0, flags, mmap.PROT_READ, trackfd=False))
+    def _map(self, source: int, target: int, name: str) -> None:
+        """Map a file and its copy until the process ends. No program can drop mapped pages from the cache."""
+        with mirror.regular_file(source, name) as origin, mirror.regular_file(target, name) as copy:
+            first, second = os.fstat(origin), os.fstat(copy)
+            size = min(first.st_size, second.st_size)
+            if 2 * size > self._spare_memory:
+                return
+            self._spare_memory -= 2 * size
+            flags = mmap.MAP_SHARED | mmap.MAP_POPULATE
+            ours, theirs = (_libc.mmap(None, size, mmap.PROT_READ, flags, one, 0) for one in (origin, copy))
+            if _MAP_FAILED not in (ours, theirs):
+                self._mappings[first.st_ino, second.st_ino] = ours, theirs, size
+
+    @override
+    def _skip_equal(self, inode: int, copy: int, offset: int, end: int) -> int:
+        """Compare mapped blocks in place, which is several times as fast as reading them."""
+        if self._mappings and (mapping := self._mappings.get((inode, os.fstat(copy).st_ino))):
+            ours, theirs, size = mapping
+            block = mirror.BLOCK_BYTES
+            while offset + block <= min(size, end) and not _libc.memcmp(
+                ours + offset, theirs + offset, block
+            ):
+                offset += block
+        return offset
 
     @override
     def run(self) -> None:
