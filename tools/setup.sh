@@ -432,6 +432,10 @@ fetch_debian13_engine() {
     .venv/bin/python -m tests.engines --fetch || warn "the tests on Debian 13's Engine will be skipped"
 }
 
+prepare_released_versions() {
+    .venv/bin/python -m tests.upgrade.old_python || warn "the tests that run a released version will try again"
+}
+
 # Debian's packages are unpacked into images in a cache, and not installed.
 build_application_images() {
     .venv/bin/python -m tests.applications.base_images || warn "the tests of real applications will be skipped"
@@ -522,6 +526,7 @@ plan_caches() {
     if wants test; then
         plan "$where: Debian 13's Engine" fetch_debian13_engine
         plan "$where: Debian's kernel" fetch_stock_kernel
+        plan "$where: the Python packages of the released versions" prepare_released_versions
         plan "$where: each base image of tests/applications" build_application_images
     fi
     if wants bench; then plan "unless it is built: SwarmKit's scheduler" build_swarmkit; fi
