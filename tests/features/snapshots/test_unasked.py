@@ -10,7 +10,7 @@ from swarmpy.features.snapshots.plan.schedule import rests
 from swarmpy.features.snapshots.port.live_volumes import FreezeTimeoutError
 from swarmpy.model import commands as c
 from swarmpy.model.ids import derive_id
-from swarmpy.model.objects import Snapshot
+from swarmpy.model.objects import Snapshot, SnapshotScope
 from swarmpy.plan.problem_types import HOUR
 from swarmpy.plan.volumes.saved import history
 from swarmpy.sim.fakes.snapshots import restic as fakes
@@ -119,4 +119,28 @@ def test_after_a_timeout_only_a_request_freezes_again(cluster):
         cluster.times_out = False
         assert (await cluster.snapshot(scheduled=False)).state == "complete"
 
+    cluster.run(scenario)
+
+
+def test_a_stacks_long_snapshot_that_interrupts_the_clusters_does_not_hold_it_up(cluster, monkeypatch):
+    original = fakes.SimRestic.backup
+
+    async def backup(restic, *args, tags, **options):
+        if "snapshot=long" in tags:
+            await asyncio.sleep(1000)
+        return await original(restic, *args, tags=tags, **options)
+
+    async def scenario():
+        await cluster.deploy()
+        state = await cluster.on("m1", cluster.control("m1").read_state)
+        await cluster.submit(c.StartSnapshot(snapshot=Snapshot(id="whole", scheduled=True)))
+        await cluster.until(lambda: cluster.frozen)
+        volumes = tuple((one.name, one.node_id) for one in state.volumes)
+        scope = SnapshotScope(reason="request", stack="app", volumes=volumes)
+        await cluster.submit(c.StartSnapshot(snapshot=Snapshot(id="long", scope=scope)))
+        await asyncio.sleep(90)
+        runs = (await cluster.on("m1", cluster.control("m1").read_state)).snapshots
+        assert (runs["whole"].state, runs["long"].state) == ("complete", "running")
+
+    monkeypatch.setattr(fakes.SimRestic, "backup", backup)
     cluster.run(scenario)

@@ -67,6 +67,8 @@ RETRY_INTERVAL = 2.0
 MAX_PROGRESS_LENGTH = 200
 MAX_CLEANUP_WAIT = 30.0
 """Seconds to wait for the nodes to remove unused local copies. The next snapshot removes the rest."""
+MAX_TURN_WAIT = 60.0
+"""Seconds that a scheduled snapshot waits for another one of the same volumes, before it leaves them out."""
 MAX_SILENCE = 1800.0
 """Seconds without progress after which a node fails, so that its hung disk cannot block all snapshots."""
 
@@ -132,8 +134,7 @@ class Capture:
             async with TaskGroup() as tasks:
                 tasks.create_task(self._open_and_save_cluster(results))
                 for group in results.selection.groups:
-                    save = partial(self._save_group, group, results)
-                    tasks.create_task(self._resources.turns.with_volumes(selection.keys_of(group), save))
+                    tasks.create_task(self._save_in_turn(group, results))
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         if self._run.scheduled:  # a held copy is stored by its own snapshot
@@ -145,6 +146,14 @@ class Capture:
         answered = [self._state.nodes[key] for key, listing in listings.items() if isinstance(listing, list)]
         await self._remove_unused_copies(answered, results)
         return run
+
+    async def _save_in_turn(self, group: selection.Group, results: Results) -> None:
+        keys = selection.keys_of(group)
+        timeout = MAX_TURN_WAIT if self._run.scheduled else None
+        if not await self._resources.turns.with_volumes(
+            keys, partial(self._save_group, group, results), timeout
+        ):
+            results.outcomes |= {key: ss.Outcome(name=key[0], held=True) for key in keys}
 
     async def _write_manifest(self, results: Results) -> Snapshot:
         self._activities[""] = "writing the manifest"

@@ -58,16 +58,22 @@ class Turns:
             if not task.cancelled():
                 return task.result()
 
-    async def with_volumes(self, keys: Collection[Key], work: Work[None]) -> None:
-        """Read volumes for a snapshot of the cluster. It begins again after any other snapshot of them."""
+    async def with_volumes(self, keys: Collection[Key], work: Work[None], timeout: float | None) -> bool:
+        """Read volumes for a snapshot of the cluster. It begins again after any other snapshot of them.
+
+        Returns False if such a snapshot has lasted for `timeout` seconds.
+        """
 
         def are_taken(state: ClusterState) -> bool:
             return any(not set(run.keys).isdisjoint(keys) for run in scopes.running(state))
 
         while True:
-            await self._leader.wait_until(lambda state: not are_taken(state))
+            try:
+                await asyncio.wait_for(self._leader.wait_until(lambda state: not are_taken(state)), timeout)
+            except TimeoutError:
+                return False
             if not (await self.unless(work(), are_taken)).cancelled():
-                return
+                return True
 
     async def unless[T](
         self, work: Coroutine[None, None, T], must_stop: Callable[[ClusterState], bool]
