@@ -147,6 +147,6 @@ def test_nodes_without_restic_or_rclone():
             assert (failed.returncode, "restic is not installed" in failed.stderr) == (1, True)
             assert "restic is not installed" in cluster.swarmpy("doctor", "--cluster", check=False).stdout
             release = cluster.swarmpy("service", "update", "--image", WEB_2, "db", seconds=120)
-            assert "no snapshot was taken of data" in release.stdout + release.stderr
+            assert "no snapshot was taken" not in release.stdout + release.stderr, "it has a local copy"
             wait_for_data(cluster, digest)
         cluster.swarmpy("snapshot", "create", seconds=120)

@@ -86,6 +86,26 @@ def test_the_copy_equals_the_source_after_any_changes(source, seed):
         assert describe(target) == describe(source)
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_an_interrupted_pass_keeps_only_signatures_that_hold(source, seed):
+    def report(_remaining):
+        if rng.random() < 0.1:
+            raise KeyboardInterrupt
+
+    rng = random.Random(seed)
+    for _ in range(8):
+        for _ in range(2):
+            for _ in range(rng.randrange(15)):
+                change(source, rng)
+            settle()
+            one = mirror.Mirror(source, source.parent / "copy" / "_data", final=False)
+            one._report = report
+            with suppress(KeyboardInterrupt):
+                one.run()
+            one.save(is_interrupted=True)
+        assert describe(copy(source, final=True)) == describe(source)
+
+
 def elsewhere(action):
     """Run `action` in another process, since a watch ignores its own."""
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):

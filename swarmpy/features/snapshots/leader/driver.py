@@ -152,6 +152,8 @@ class SnapshotDriver:
             await release_copies(self._leader.open_stream, self._leader.state, run)
 
     async def _work(self, run: Snapshot, settings: SnapshotSettings, activities: dict[str, str]) -> Snapshot:
+        for earlier in uploads.in_the_way(self._leader.state, run):
+            await self._record(uploads.retried(self._clock.now(), earlier))
         if run.scope is not None:
             return await ScopedCapture(self._leader, self._resources, run, settings, activities).run()
         activities[""] = "opening the repository"

@@ -132,9 +132,9 @@ def _admit_start(now: int, state: ClusterState, command: c.StartSnapshot) -> Adm
         raise FailedPrecondition(NOT_CONFIGURED)
     if settings.suspended and not snapshot.verify and not snapshot.precedes_release:
         raise FailedPrecondition(SUSPENDED)
-    changes = _uploads_before(now, state, snapshot)
     if snapshot.scope is not None:
         scope, warnings = scopes.narrowed(state, settings, snapshot.scope, snapshot.required)
+        changes: list[Change] = []
         if scope.volumes and snapshot.id not in state.snapshots:
             copy = now if snapshot.precedes_release and gate_is_open(state) else 0
             changes.append(Put(replace(snapshot, scope=scope, copy=copy), "requested"))
@@ -144,15 +144,7 @@ def _admit_start(now: int, state: ClusterState, command: c.StartSnapshot) -> Adm
         is_alike = other.verify == snapshot.verify and not reads_a_part
         if other.state == "queued" and is_alike and not snapshot.scheduled:
             return [], c.Result(id=other.id)
-    return [*changes, Put(snapshot, "requested")], c.Result(id=snapshot.id)
-
-
-def _uploads_before(now: int, state: ClusterState, snapshot: Snapshot) -> list[Change]:
-    """Try again to store the held copies that a snapshot which a user has asked for would have to change."""
-    if snapshot.verify or snapshot.scheduled or (snapshot.scope and snapshot.scope.reason != "request"):
-        return []
-    runs = (one for one in uploads.waiting(state) if not snapshot.scope or set(one.keys) & set(snapshot.keys))
-    return [Put(uploads.retried(now, run), "requested") for run in runs]
+    return [Put(snapshot, "requested")], c.Result(id=snapshot.id)
 
 
 def _record(state: ClusterState, snapshot: Snapshot) -> list[Change]:

@@ -117,6 +117,13 @@ def waiting(state: ClusterState) -> list[Snapshot]:
     return [run for run in state.snapshots if run.ended and run.local_keys and run.retention != "pending"]
 
 
+def in_the_way(state: ClusterState, run: Snapshot) -> list[Snapshot]:
+    """Return the waiting snapshots that are tried at once, because a user has asked for `run`."""
+    if run.verify or run.scheduled or (run.scope and run.scope.reason != "request"):
+        return []
+    return [one for one in waiting(state) if not run.scope or set(one.local_keys) & set(run.keys)]
+
+
 def due_at(run: Snapshot) -> int:
     """Return when the next attempt is due (wall-clock ns)."""
     return run.ended_at + min(max((run.ended_at - run.copied_at) // 2, MIN_DELAY), MAX_DELAY)

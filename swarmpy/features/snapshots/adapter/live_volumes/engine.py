@@ -12,6 +12,7 @@ import logging
 import os
 import re
 import shutil
+import signal
 import sys
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
@@ -44,6 +45,8 @@ logger = logging.getLogger(__name__)
 SERVICE_LABEL = "com.docker.swarm.service.id"
 EXEC_POLL_INTERVAL = 0.2
 ROOM_POLL_INTERVAL = 0.1
+SAVE_TIMEOUT = 3.0
+"""Seconds in which an interrupted pass stores how far it has got."""
 MAX_OUTPUT_BYTES = 300
 """How much of the end of a failed command's error output is reported."""
 _FRAME_HEADER = re.compile(rb"[\x01\x02]\0\0\0.{4}", re.DOTALL)
@@ -80,9 +83,15 @@ async def _mirror(*arguments: str | Path, urgent: bool = False) -> AsyncIterator
     try:
         yield process
     finally:
-        if process.returncode is None:
-            with suppress(ProcessLookupError):
-                process.kill()
+        try:
+            if process.returncode is None and not urgent:
+                with suppress(ProcessLookupError, TimeoutError):
+                    process.send_signal(signal.SIGINT)
+                    await asyncio.wait_for(process.wait(), SAVE_TIMEOUT)
+        finally:
+            if process.returncode is None:
+                with suppress(ProcessLookupError):
+                    process.kill()
             await _finish(process)
 
 

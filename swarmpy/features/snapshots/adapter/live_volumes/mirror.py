@@ -240,7 +240,7 @@ class Mirror:
 
     def run(self) -> None:
         """Make the pass. The final one settles no file, because that waits for the disk."""
-        self._index.unlink(missing_ok=True)  # an interrupted pass leaves nothing to trust
+        self._index.unlink(missing_ok=True)  # a pass that is killed leaves nothing to trust
         with (
             opened(str(self._source), DIRECTORY) as source,
             opened(str(self._target), DIRECTORY) as target,
@@ -251,9 +251,10 @@ class Mirror:
             check_room(self._target, 0, self._size)
             print(self._size, flush=True)  # noqa: T201  read by the daemon
 
-    def save(self) -> None:
-        """Store the signatures for the next pass."""
-        self._index.write_text(json.dumps({self._boot: self._settled}))
+    def save(self, *, is_interrupted: bool = False) -> None:
+        """Store the signatures for the next pass. Those that this one has not reached still hold."""
+        signatures = self._known | self._settled if is_interrupted else self._settled
+        self._index.write_text(json.dumps({self._boot: signatures}))
 
     def _directory(self, source: int, target: int, prefix: str) -> None:
         names, present = self._listings(source, target, prefix)
@@ -275,9 +276,10 @@ class Mirror:
         info = os.lstat(name, dir_fd=source)
         self._report(0)
         self._size += info.st_blocks * 512
-        unchanged = exists and self._known.get(path) == signature_of(info)
+        signature = signature_of(info)
+        unchanged = self._known.pop(path, None) == signature and exists
         if unchanged and info.st_nlink == 1:
-            self._settled[path] = self._known[path]
+            self._settled[path] = signature
             return
         self._settled.pop(path, None)
         linked = info.st_nlink > 1 and not stat.S_ISDIR(info.st_mode)
@@ -294,7 +296,7 @@ class Mirror:
                 self._directory(inner, copy, f"{path}/")
         elif stat.S_ISREG(info.st_mode):
             if unchanged:
-                self._settled[path] = self._known[path]
+                self._settled[path] = signature
             else:
                 self._file(source, target, name, path)
         else:

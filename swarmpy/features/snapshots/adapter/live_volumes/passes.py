@@ -9,6 +9,7 @@ import ctypes
 import mmap
 import os
 import select
+import signal
 import stat
 import sys
 from contextlib import suppress
@@ -204,8 +205,15 @@ def _run(action: str, arguments: tuple[str, ...]) -> None:
             return
     else:
         mirrors += (mirror.Mirror(source, target, final=False) for source, target in pairs)
-        for one in mirrors:
-            one.run()
+        try:
+            for one in mirrors:
+                one.run()
+        except (
+            KeyboardInterrupt
+        ):  # so that a release that has run out of time gets further when it is repeated
+            for one in mirrors:
+                one.save(is_interrupted=True)
+            sys.exit("it was interrupted")
     print("done", flush=True)  # noqa: T201  read by the daemon
     for one in mirrors:
         one.save()
@@ -213,6 +221,7 @@ def _run(action: str, arguments: tuple[str, ...]) -> None:
 
 def main(action: str, *arguments: str) -> None:
     """Run an action, and exit with its error message."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         _run(action, arguments)
     except OSError as error:
