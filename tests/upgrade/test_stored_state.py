@@ -9,6 +9,7 @@ from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.raft import RaftLog
 from swarmpy.agent import journal
 from swarmpy.features.disks.agent.journal import load_disks
+from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.features.wireguard.agent.journal import load_tunnel
 from swarmpy.manager.store import Store
 from swarmpy.model.kinds import REGISTRY
@@ -16,6 +17,8 @@ from swarmpy.node import record
 from swarmpy.pki.encryption import DataKeys
 from swarmpy.pki.identity import NodeIdentity
 from swarmpy.plan import levels
+from swarmpy.plan.releases import history
+from swarmpy.plan.settings import specs
 from swarmpy.sim.checkers.invariants import check
 from swarmpy.state.changes import Put
 from swarmpy.streams import backup_file
@@ -88,7 +91,22 @@ def check_agent_files_of_0_3(disk, state, node_id):
     ]
 
 
+def check_settings_change_no_spec(state):
+    """Deploying what each stack's release declares, with the migrated settings, gives what runs."""
+    for stack in {history.stack_of(one) for one in state.services} - {""}:
+        settings = stored.of(state, stack)
+        running = {one.name: one.spec for one in state.services if history.stack_of(one) == stack}
+        declared = {name: specs.without_settings(text, settings) for name, text in running.items()}
+        _, applied = specs.apply(state, settings, declared, "commit")
+        for name, text in running.items():
+            assert specs.comparable(applied[name]) == specs.comparable(text)
+    if "blog" in state.follows:
+        routed = stored.routed(stored.of(state, "blog"))
+        assert set(routed.values()) == set(state.follows["blog"].settings.routes)
+
+
 def check_upgrade_changes_no_task(state):
+    check_settings_change_no_spec(state)
     stage = PlanHarness()
     stage.state, stage.now = state, state.at
     upgraded = {"feature_level": levels.FEATURE_LEVEL, "swarmpy_version": levels.VERSION}

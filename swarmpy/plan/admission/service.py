@@ -53,6 +53,8 @@ from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.plan.admission.http_routes import check_service
+lazy from swarmpy.plan.releases import history
+lazy from swarmpy.plan.releases import specs as release_specs
 lazy from swarmpy.plan.settings import specs as settings
 
 UNFINISHED_UPDATE_STATES = frozenset({"updating", "paused"})
@@ -208,8 +210,7 @@ def _apply_rollback(now: int, state: ClusterState, service: Service) -> Service:
         return staging.aborted(now, state, service, canary, ROLLED_BACK)
     if service.held is not None and service.held.spec:
         return adopt_spec(replace(service, held=None), service.view.replicas)
-    previous = settings.restored(state, service, service.previous_spec)
-    rolled_back = _roll_back(now, replace(service, canary=None, previous_spec=previous))
+    rolled_back = _roll_back(now, _with_stack_settings(state, replace(service, canary=None)))
     rolled_back = adopt_spec(rolled_back, service.view.replicas)
     resolve_networks(state, parse_spec(rolled_back.spec))  # its networks may have been removed
     _check_files(
@@ -221,6 +222,23 @@ def _apply_rollback(now: int, state: ClusterState, service: Service) -> Service:
         rolled_back, ports=ports.resolve(state, service.id, rolled_back.view.ports, service.ports)
     )
     return _start_job_iteration(now, state, service, rolled_back)
+
+
+def _with_stack_settings(state: ClusterState, service: Service) -> Service:
+    """Give the previous spec the stack's present settings, in place of those of its time.
+
+    If it thereby gets its first route or loses its last, it is a version that no task runs.
+    """
+    stack = history.stack_of(service)
+    if not stack or not service.previous_spec:
+        return service
+    key = release_specs.of_service(state, replace(service, spec=service.previous_spec, held=None)).id
+    releases = reversed(history.releases_of(state, stack))
+    earlier = next((one.settings for one in releases if key in one.specs), None)
+    text = settings.restored(state, service, service.previous_spec, earlier)
+    if text != service.previous_spec and changes_endpoint(service.previous_spec, text):
+        service = replace(service, previous_spec_version=_next_spec_version(state, service))
+    return replace(service, previous_spec=text)
 
 
 def apply_update(

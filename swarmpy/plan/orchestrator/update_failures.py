@@ -249,7 +249,7 @@ def _roll_back(now: int, state: ClusterState, service: Service, message: str) ->
             raise FailedPrecondition(f"its {name} {key} was removed")
     restored = replace(
         service,
-        spec=settings.restored(state, service, service.previous_spec),
+        spec=settings.restored(state, service, service.previous_spec, after_failure=True),
         spec_version=service.previous_spec_version,
         auth=service.previous_auth,
         previous_spec="",

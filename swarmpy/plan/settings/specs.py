@@ -1,6 +1,6 @@
 """Puts a stack's settings on top of the specs of a release, and ends those that the release may end."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Literal
 
 from msgspec.structs import replace
@@ -191,28 +191,48 @@ def _without_ended_stops(
     return replace(settings, replicas=replicas, suspended=tuple(sorted(suspended)))
 
 
-def with_listeners(text: str, original: str) -> str:
+def with_routes(text: str, found: Iterable[Route]) -> str:
+    """Return a spec with these routes."""
+    return with_values(text, replace(declared_by(service_view(text)), routes=routes.format_routes(found)))
+
+
+def with_listeners(text: str, original: str, present: Iterable[Route]) -> str:
     """Return a restored spec whose routes reach its tasks as in the `original` one.
 
-    The port, protocol and probe belong to the code, so the present ones might not suit it.
+    The port, protocol and probe belong to the code. A route that is newer than that keeps its `present` port.
     """
-    earlier = {route.address: route for route in service_view(original).routes}
-    values = declared_by(service_view(text))
+    earlier = {route.address: route for route in service_view(original).routes if not route.redirect}
+    ports = {route.address: route.port for route in present}
     found = []
-    for route in routes_in(values):
-        old = earlier.get(route.address, route)
-        if old.redirect:
-            old = route
+    for route in routes.routes_of(service_view(text).labels):
+        old = earlier.get(route.address) or route._replace(port=route.port or ports.get(route.address, 0))
         found.append(route._replace(port=old.port, protocol=old.protocol, health=old.health))
-    return with_values(text, replace(values, routes=routes.format_routes(found)))
+    return with_routes(text, found)
 
 
-def restored(state: ClusterState, service: Service, text: str) -> str:
-    """Return an earlier spec of a service with the present settings of its stack, if it is in one."""
+def restored(
+    state: ClusterState,
+    service: Service,
+    text: str,
+    earlier: StackSettings | None = None,
+    *,
+    after_failure: bool = False,
+) -> str:
+    """Return an earlier spec of a service with the present settings of its stack, if it is in one.
+
+    `earlier` has the settings that the spec includes, if they are known.
+    After a failure, a spec without routes gets none: they may be the cause, and its tasks cannot serve them.
+    """
     stack = service.view.labels.get(NAMESPACE_LABEL)
     if not stack or not text or has_invalid_routes(service_view(text)):
         return text
     settings = state.stack_settings.get(stack) or initial(state, stack)
     stops = {name: count for name, count in settings.replicas.items() if not count}
-    _, texts = apply(state, replace(settings, replicas=stops), {service.name: text}, "rollback")
-    return with_listeners(texts[service.name], text)
+    declared = text
+    if earlier and (values := earlier.declared.get(service.name)):
+        count = service_view(text).replicas or values.replicas  # a count by hand is no setting
+        declared = with_values(text, replace(values, replicas=count))
+    _, texts = apply(state, replace(settings, replicas=stops), {service.name: declared}, "rollback")
+    if after_failure and not service_view(text).routes:
+        return with_routes(texts[service.name], ())
+    return with_listeners(texts[service.name], text, service.view.routes)

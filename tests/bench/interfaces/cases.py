@@ -15,6 +15,7 @@ read? status shop
 read stack ls
 read stack ps shop
 read stack services shop
+read stack settings shop
 read stack history shop
 read stack diff shop 2 4
 read stack config -c stacks/shop-4.json

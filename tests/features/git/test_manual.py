@@ -202,6 +202,34 @@ def test_a_services_automatic_rollback_keeps_a_new_protection_and_a_new_route(h)
     ]
 
 
+@pytest.mark.parametrize("is_automatic", [True, False])
+def test_a_services_tasks_match_its_routes_after_a_rollback_to_before_the_first(h, is_automatic):
+    old = h.state.service_named("s_worker")
+    spec = json.loads(old.spec)
+    spec["Labels"][ROUTES_LABEL] = "new.test,port=80"
+    if is_automatic:
+        spec["TaskTemplate"]["ContainerSpec"]["Image"] = "app:crash"
+    h.change((json.dumps(spec), ""))
+    if not is_automatic:
+        h.change((old.spec, ""), rollback="previous")
+    h.settle()
+    is_routed = {"Routed" in task.endpoint for task in h.running(old.id)}
+    assert (is_routed, bool(h.view("worker").routes)) == ({not is_automatic}, not is_automatic)
+    assert "new.test" in h.state.stack_settings["s"].routes
+
+
+def test_new_variables_for_a_restored_commit_do_not_repeat_what_it_lifted():
+    h = Followed()
+    h.push(*limited(1, ",deny=none"))
+    h.push(*limited(2, ",deny=192.0.2.7"))
+    h.roll_back()
+    h.follow(redeploy=False, repeat_running=True)
+    h.build(*limited(1, ",deny=none"))
+    assert (h.images("s_web"), limits(h)) == ({"app:1"}, (0, ("192.0.2.7/32",)))
+    h.push(*limited(3, ",deny=none"))
+    assert limits(h) == (0, ())
+
+
 @pytest.mark.parametrize("counts", [(3,), (0, 2)])
 def test_a_commit_that_changes_the_setting_takes_over(h, counts):
     h.edit("worker", 5)

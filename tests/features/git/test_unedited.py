@@ -119,12 +119,14 @@ def test_a_commit_without_the_service_is_refused_until_the_route_moves(commits):
     assert list(routes(commits)) == ["s_front"]
 
 
-def test_a_failed_commit_undoes_no_change_of_routes(commits):
+def test_a_failed_release_returns_to_a_removed_route_but_no_commit_does(commits):
     commits.follow("web=old.test")
     commits.push(SHOP)
     commits.follow("web=new.test", removed=["old.test"])
     commits.push(SHOP.replace("app:1", "crash"), "failed")
-    assert (routes(commits), commits.images("s_web")) == ({"s_web": "new.test,port=8000"}, {"app:1"})
+    assert routes(commits) == {"s_web": "old.test,port=8000"}
+    commits.push(SHOP.replace("image: queue", "image: crash"), "failed")
+    assert routes(commits) == {"s_web": "old.test,port=8000"}
     commits.push(SHOP)
     assert routes(commits) == {"s_web": "new.test,port=8000"}
     assert "needs the grant host=old.test" in commits.push(f"{SHOP}    x-routes: [old.test]\n", "failed")

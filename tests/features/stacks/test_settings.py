@@ -118,6 +118,32 @@ async def test_only_a_flag_lifts_what_a_flag_has_protected(rig, run):
     assert label(rig) == "a.test,allow=10.1.0.0/16"
 
 
+async def test_a_new_value_that_a_flag_outranks_is_named_and_the_advice_works(rig, run):
+    await run(text=routed("a.test"))
+    await run("service", "update", "-d", "--route-add", "a.test,allow=10.1.0.0/16", "shop_web")
+    text = routed(f"a.test,{LOCAL}")
+    [advice] = re.findall("has no effect.* 'swarmpy stack deploy (.*) shop'", await run(text=text))
+    assert "no effect" not in await run(*advice.split(), text=text)
+    assert label(rig) == f"a.test,{LOCAL}"
+
+
+@pytest.mark.parametrize("port", [80, 8080])
+async def test_a_rollback_to_before_the_route_keeps_it_and_reopens_no_port(rig, run, port):
+    await run(text=PLAIN.replace("8080", str(port)))
+    await run(text=PLAIN.replace("ports: ['8080:80']", "expose: [80]").replace("app:1", "app:2"))
+    await run("service", "update", "-d", "--route-add", f"a.test,port=80,{LOCAL}", "shop_web")
+    assert f"port {port} is not published" in await run("stack", "rollback", "-d", "shop")
+    view = rig.control.current.service_named("shop_web").view
+    assert (view.task_template.container.image, view.ports, label(rig)) == ("app:1", (), f"a.test,{LOCAL}")
+
+
+async def test_a_route_keeps_the_port_from_its_file_in_a_rollback_to_before_it(rig, run):
+    await run(text=PLAIN.replace("ports: ['8080:80']", "expose: [80]"))
+    await run("--route", "web=a.test", text=PLAIN.replace("app:1", "app:2"))
+    await run("stack", "rollback", "-d", "shop")
+    assert [route.port for route in rig.control.current.service_named("shop_web").view.routes] == [80]
+
+
 async def test_a_file_may_leave_a_path_open_below_its_own_protection(rig, run):
     await run(text=routed(f"a.test,{LOCAL}"))
     await run(text=routed(f"a.test,{LOCAL}", "a.test/hook"))

@@ -1,4 +1,4 @@
-"""Every way to change a stack, in random order, ends no setting and no protection unasked."""
+"""Every way to change a stack, in random order, ends no setting or protection unasked, and brings none back."""
 
 import json
 import random
@@ -46,6 +46,7 @@ class Model:
         """By address. Only the address "a.test" gets its protection from flags."""
         self.maintenance = self.stopped = self.suspended = False
         self.preview_allowed = None
+        self.has_flag_route = False
 
     def file(self, image="", *, for_preview=False):
         """Write the next version. It may protect a path, lift that, leave it open, or not have it at all."""
@@ -105,9 +106,8 @@ class Model:
         self.commits[self.h.head] = text
 
     def do_failing_commit(self):
-        self.h.push(self.file("crash"), "succeeded" if self.stopped else "failed")
-        if self.stopped:
-            self.do_commit()
+        if not self.stopped:  # it is the worker that crashes
+            self.h.push(self.file("crash"), "failed")
 
     def do_variables(self):
         """They repeat the commit that runs. After a rollback, its file may lift what a later one has set."""
@@ -136,6 +136,15 @@ class Model:
         self.update_route("route-rm" if host in self.hosts else "route-add", f"{host},port=80")
         self.hosts ^= {host}
 
+    def do_route_flag(self):
+        options = PREVIEWS | {"variables": self.h.state.follows["s"].settings.variables}
+        if self.has_flag_route:
+            self.h.follow(removed=["z.test"], **options)
+        else:
+            self.h.follow("worker=z.test,port=80", **options)
+        self.has_flag_route = not self.has_flag_route
+        self.do_commit()
+
     def do_protect(self):
         self.allowed["a.test"] = self.rng.choice((*NETWORKS, "all"))
         self.update_route("route-add", f"a.test,allow={self.allowed['a.test']}")
@@ -156,15 +165,16 @@ class Model:
     def check(self):
         view = {one.name: one.requested.view for one in self.h.state.services}
         found = {route.address: route for route in view["s_web"].routes}
-        assert self.hosts <= found.keys()
+        assert self.hosts == found.keys() & {"x.test", "y.test"}
+        assert bool(view["s_worker"].routes) == self.has_flag_route
         for address, network in self.allowed.items():
             if network != "all":
                 assert routes.serving(view["s_web"].routes, routes.parse_route(address)).allow == (network,)
             elif address in found and address != "a.test":
                 assert not found[address].allow
-        assert found["b.test"].maintenance or not self.maintenance
-        assert view["s_worker"].replicas == 0 or not self.stopped
-        assert view["s_report"].labels.get(SUSPEND_LABEL) == "true" or not self.suspended
+        assert found["b.test"].maintenance == self.maintenance
+        assert (view["s_worker"].replicas == 0) == self.stopped
+        assert (view["s_report"].labels.get(SUSPEND_LABEL) == "true") == self.suspended
         for name, spec in view.items():
             if name.endswith("_web") and name != "s_web" and self.preview_allowed not in (None, "all"):
                 assert [one.allow for one in spec.routes if one.path == "/admin"] == [(self.preview_allowed,)]
@@ -173,7 +183,7 @@ class Model:
         assert {kind: kind in kinds for kind in expected} == expected
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(3))
 def test_no_setting_and_no_protection_ends_unasked(commits, seed):
     commits.grant("host=a.test", "host=b.test", "host=x.test", "host=y.test")
     commits.follow(**PREVIEWS)

@@ -111,6 +111,7 @@ def read_settings(client: Client, name: str) -> dict[str, Any]:
 
 def settings(parsed: ParsedArgs) -> int:
     """List a stack's settings."""
+    client = Client(parsed.host)
     name = validate_stack_name(parsed.args[0])
     headers = {"Service": "SERVICE", "Setting": "SETTING", "Origin": "SET BY", "Command": "TO END IT"}
     rows = [
@@ -120,8 +121,10 @@ def settings(parsed: ParsedArgs) -> int:
             "Origin": "an earlier file" if item["from_file"] else "a command",
             "Command": escape_control(item["command"]),
         }
-        for item in Client(parsed.host).get(f"/swarmpy/v1/stacks/{name}/settings")["settings"]
+        for item in client.get(f"/swarmpy/v1/stacks/{name}/settings")["settings"]
     ]
+    if not rows and not list_stack_objects(client, name, "/services"):
+        warn(f"Nothing found in stack: {name}")
     print_list(rows, headers, tuple(headers), format_=parsed.get_str("format"), quiet=False)
     return 0
 

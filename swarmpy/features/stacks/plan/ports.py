@@ -6,6 +6,7 @@ from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, Remarks, Sta
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.access.fields import database_listener, port_grant, private_listener
 from swarmpy.plan.access.ownership import Owner, specs_of
+from swarmpy.plan.lookup.routes import cluster_settings
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.releases.route_protection import bypassed_route
 from swarmpy.state.cluster_state import ClusterState
@@ -42,6 +43,7 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
     owner = Owner(state, stack.name)
     closes_all = stack.settings is not None and stack.settings.closes_ports
     is_routed = any(service_view(text).routes for text, _ in stack.services) or has_had_route(owner)
+    taken = _ports_of_routes(state, stack)
     services = []
     remarks = dict(stack.remarks)
     for text, auth in stack.services:
@@ -54,7 +56,12 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
                 harm = ""
             if closes_all and not harm:
                 harm = "open the stack beside the route that --route gave it"
-            if harm and not is_approved(owner, view.name, port):
+            if port.published_port in taken and port.protocol.lower() in ("", "tcp"):
+                del spec["EndpointSpec"]["Ports"][index]
+                warnings.append(
+                    f"port {port.published_port} is not published, as the routes answer there now"
+                )
+            elif harm and not is_approved(owner, view.name, port):
                 del spec["EndpointSpec"]["Ports"][index]
                 warnings.append(
                     f"port {port.published_port or port.target_port} is not published, as it would {harm}. "
@@ -65,6 +72,14 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
             remarks[view.name] = remarks.get(view.name, Remarks()).extended(warnings=reversed(warnings))
         services.append((compact_json(spec) if warnings else text, auth))
     return replace(stack, services=tuple(services), remarks=remarks)
+
+
+def _ports_of_routes(state: ClusterState, stack: Stack) -> tuple[int, ...]:
+    """Return the ports that a rollback must leave to the routes. A file that has one is refused instead."""
+    if not stack.exact_files or not any(service_view(text).routes for text, _ in stack.services):
+        return ()
+    settings = cluster_settings(state)
+    return settings.http_port, settings.https_port
 
 
 def _harm(spec: ServiceSpec, port: Port, keys: OptionalKeys, *, is_routed: bool) -> str:

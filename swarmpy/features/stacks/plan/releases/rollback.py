@@ -9,13 +9,12 @@ from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, network
 from swarmpy.features.stacks.plan.deploy.diff import changed_paths
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.releases import run_once
-from swarmpy.features.stacks.plan.settings import deployment, report, stored
+from swarmpy.features.stacks.plan.settings import rollbacks, stored
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import REGISTRY, SERVICE
 from swarmpy.model.labels import dependencies
-from swarmpy.model.labels.routes import PROTECTIONS
-from swarmpy.model.objects import Release, ReleaseSpec, RouteSetting, Service, StackSettings, User
+from swarmpy.model.objects import Release, ReleaseSpec, Service, User
 from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.admission.network import without_removed
 from swarmpy.plan.canary.status import wants_canary
@@ -23,10 +22,9 @@ from swarmpy.plan.declaration import AdmitStep
 from swarmpy.plan.lookup.stacks import is_followed, owned
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.releases.data import is_unscheduled_job
-from swarmpy.plan.settings.specs import comparable, with_listeners, without_settings
+from swarmpy.plan.settings.specs import comparable, without_settings
 from swarmpy.plan.volume_lifecycle.image_volumes import unkept_paths
 from swarmpy.plan.volumes.mounts import is_disposable
-from swarmpy.state.changes import Delete
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -113,56 +111,10 @@ def _declared(state: ClusterState, release: Release, leave_out: tuple[str, ...] 
     return {spec.name: without_settings(specs.text_of(spec), settings) for spec in kept if spec.id in wanted}
 
 
-def _settings_for(state: ClusterState, target: Release) -> StackSettings:
-    """Return the settings for a rollback: the present ones, and those that a failed atomic release ended.
-
-    A count that was set by hand stays too, unless the rollback goes to a release of the operator's choice.
-    """
-    settings = stored.of(state, target.stack)
-    *earlier, last = history.releases_of(state, target.stack)
-    previous = next((one for one in reversed(earlier) if one.specs), None)
-    if last.state == "failed" and last.atomic and previous:
-        before = stored.of_release(state, previous)
-        given = dict(settings.routes)
-        for address, old in before.routes.items():
-            if address in given or not old.service:
-                new = given.get(address, RouteSetting())
-                ended = {key: one for key, one in old.options.items() if key not in PROTECTIONS}
-                given[address] = new if new.replaces else replace_fields(new, options=ended | new.options)
-        given = {address: one for address, one in given.items() if one != RouteSetting()}
-        return replace_fields(settings, routes=given, replicas=before.replicas, suspended=before.suspended)
-    default = default_target(state, last)
-    if default is not None and default.number == target.number:
-        return settings
-    counts = {name: count for name, count in stored.of_release(state, target).replicas.items() if count}
-    stops = {name: count for name, count in settings.replicas.items() if not count}
-    return replace_fields(settings, replicas=counts | stops)
-
-
 def _with_settings(state: ClusterState, target: Release, stack: Stack) -> Stack:
-    """Return the stack with its settings. A flag's route goes back to a service that was renamed since."""
-    settings = _settings_for(state, target)
-    actual = {name: specs.text_of(one) for name, one in history.specs_of(state, target).items()}
-    holders = {route.address: name for name, text in actual.items() for route in service_view(text).routes}
-    given = dict(settings.routes)
-    for address, setting in settings.routes.items():
-        if setting.service and setting.service not in actual and address in holders:
-            given[address] = replace_fields(setting, service=holders[address])
-    kept = {one.service for one in given.values()}
-    gone = [one.id for one in owned(state, SERVICE, stack.name) if one.name not in {*actual, *kept}]
-    without = state.with_changes(Delete("service", key) for key in gone)
-    stack = deployment.apply(without, stack, replace_fields(settings, routes=given), "rollback")
-    assert stack.settings is not None
-    remarks = dict(stack.remarks)
-    services = []
-    for text, auth in stack.services:
-        view = service_view(text)
-        services.append((with_listeners(text, actual[view.name]), auth))
-        if present := state.service_named(view.name):
-            warnings = report.returned_values(present.requested.view, view)
-            remarks[view.name] = remarks[view.name].extended(warnings=warnings)
-    settings = replace_fields(stack.settings, routes=settings.routes)
-    return replace(stack, services=tuple(services), settings=settings, remarks=remarks)
+    """A count that was set by hand stays, unless the operator has chosen another target than the default."""
+    default = default_target(state, history.releases_of(state, target.stack)[-1])
+    return rollbacks.apply(state, target, stack, keeps_counts=default is not None and default.id == target.id)
 
 
 def release_for(state: ClusterState, target: Release, key: str, message: str) -> Release:
@@ -242,7 +194,7 @@ def _remove(draft: Draft, service: Service, *, run_jobs: bool) -> None:
     if is_unscheduled_job(service.view) and not run_jobs:
         note = "the job was added later, and is left as it is"
         draft.add(Step("service", service.name, "keep", service.id, notes=(note,)))
-    elif address := _only_holder(draft.stack, service):
+    elif address := _only_holder(draft.state, draft.stack, service):
         message = (
             f"was added later and keeps running, because a flag gave it the route {address}: "
             f"'swarmpy service rm {service.name}' removes it"
@@ -258,8 +210,11 @@ def _remove(draft: Draft, service: Service, *, run_jobs: bool) -> None:
         draft.admit("service", service.name, "remove", c.RemoveService(service=service.id))
 
 
-def _only_holder(stack: Stack, service: Service) -> str:
+def _only_holder(state: ClusterState, stack: Stack, service: Service) -> str:
     """Return the address of a route that a flag gave the service, and that no restored service gets."""
+    previous = rollbacks.before_failure(state, stack.name)
+    if previous and service.name not in history.specs_of(state, previous):
+        return ""  # it came with the release that has failed
     restored = {route.address for text, _ in stack.services for route in service_view(text).routes}
     given = stack.settings.routes if stack.settings else {}
     return next(

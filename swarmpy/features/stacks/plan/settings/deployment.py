@@ -93,6 +93,7 @@ def loosened(state: ClusterState, settings: StackSettings) -> Iterator[str]:
 def apply(state: ClusterState, stack: Stack, settings: StackSettings, occasion: specs.Occasion) -> Stack:
     """Return the stack with `settings` applied, and with those that its release stores. Raises StackError."""
     texts = {service_view(text).name: text for text, _ in stack.services}
+    written = dict(texts)
     try:
         settings, texts = specs.apply(state, settings, texts, occasion)
     except InvalidArgument as error:
@@ -108,7 +109,11 @@ def apply(state: ClusterState, stack: Stack, settings: StackSettings, occasion: 
     for name, view in views.items():
         gone = [one for one in running.get(name, view).routes if one.address not in addresses]
         notes = (*report.notes(name, old, new), *(report.removal(name, route) for route in gone))
-        remarks[name] = remarks.get(name, Remarks()).extended(notes=notes)
+        ignored = report.outranked(
+            settings, service_view(written[name]), view, is_followed=is_followed(state, stack.name)
+        )
+        warnings = () if occasion == "rollback" else ignored
+        remarks[name] = remarks.get(name, Remarks()).extended(notes=notes, warnings=warnings)
     services = tuple((texts[service_view(text).name], auth) for text, auth in stack.services)
     return dataclasses.replace(stack, services=services, settings=settings, remarks=remarks)
 

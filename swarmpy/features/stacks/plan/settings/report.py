@@ -106,6 +106,28 @@ def notes(service: str, before: list[Item], after: list[Item]) -> Iterator[str]:
             yield f"a setting ends ({item.summary})"
 
 
+def outranked(
+    settings: StackSettings, written: ServiceSpec, result: ServiceSpec, *, is_followed: bool
+) -> Iterator[str]:
+    """Warn of each `allow` and `basic-auth` in a file that a flag keeps from taking effect."""
+    actual = {route.address: options(route) for route in result.routes}
+    for route in (one for one in written.routes if one.address in actual):
+        setting = settings.routes.get(route.address, NO_SETTING)
+        flags = f"--route-rm {shlex.quote(route.address)}"
+        if setting.replaces:
+            flags += " --route SERVICE=ROUTE"
+        for key, values in options(route).items():
+            if (
+                key in ("allow", "basic-auth")
+                and key in setting.options
+                and values != actual[route.address].get(key)
+            ):
+                yield (
+                    f"the file's {key} for {route.address} has no effect, because a flag outranks it: to use "
+                    f"it, run 'swarmpy stack {'follow' if is_followed else 'deploy'} {flags} {settings.id}'"
+                )
+
+
 def removal(service: str, route: Route) -> str:
     """Say that a deployment removes a route, and how to get it back."""
     shown = (f"{key}={'...' if key in PROTECTIONS else value}" for key, value in routes.options_of(route))

@@ -62,7 +62,7 @@ def _edit(state: ClusterState, old: ServiceSpec, text: str) -> tuple[StackSettin
             f"route {route.address} keeps its {key}: {key}={routes.RESTRICTIONS[key]} lifts it"
             for key in kept
         )
-    text = specs.with_values(text, replace(specs.declared_by(sent), routes=routes.format_routes(found)))
+    text = specs.with_routes(text, found)
     others = (spec for spec in specs.running_specs(state, stack).values() if spec.name != old.name)
     shared = {route.address for spec in others for route in spec.routes}
     return changes.with_edit(stored.of(state, stack), old, service_view(text), shared), text, notes
@@ -79,16 +79,19 @@ def _deploy(state: ClusterState, name: str, text: str) -> tuple[StackSettings, s
         stack = ports.without_private(state, stack)
     [(text, _)] = stack.services
     if old := state.service_named(view.name):  # only swarmpy's CLI knows the port in `ports` or `expose`
-        known = {route.address: route.port for route in old.requested.view.routes}
-        in_file = {route.address for route in view.routes}
-        values = specs.declared_by(service_view(text))
-        found = [
-            one if one.port or one.address in in_file else one._replace(port=known.get(one.address, 0))
-            for one in specs.routes_in(values)
-        ]
-        text = specs.with_values(text, replace(values, routes=routes.format_routes(found)))
+        text = _with_known_ports(text, view, old.requested.view)
     remarks = stack.remarks[view.name]
     return stack.settings or settings, text, [*remarks.warnings, *remarks.notes]
+
+
+def _with_known_ports(text: str, sent: ServiceSpec, running: ServiceSpec) -> str:
+    """Give each route that the file does not have, and that names no port, the one that it has now."""
+    in_file = {route.address for route in sent.routes}
+    known = {route.address: route.port for route in running.routes if route.address not in in_file}
+    found = routes.routes_of(service_view(text).labels)
+    return specs.with_routes(
+        text, (one._replace(port=one.port or known.get(one.address, 0)) for one in found)
+    )
 
 
 def _roll_back(
