@@ -23,7 +23,9 @@ services:
     environment: {{EDITION: "{edition}"}}
     volumes: [data:/data]
     x-routes: ["shop.test,port=80,tls=off"]
-    deploy: {{placement: {{constraints: [node.role==worker]}}}}
+    deploy:
+      placement: {{constraints: [node.role==worker]}}
+      labels: {{io.swarmpy.release-snapshot: optional}}  # or a new image is refused while the daemon is away
 volumes: {{data: }}
 """
 BREAK = 'sed -i "1a STATUS=500" /www/cgi-bin/index.cgi'
