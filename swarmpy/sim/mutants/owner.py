@@ -10,7 +10,7 @@ from swarmpy.sim.mutants.base import Patch, bug
     "a rollback keeps the damage of an earlier failed release",
     scenario="owner",
     faults=(),
-    first_seed=187,
+    first_seed=65,
 )
 def _last_failure_undone() -> list[Patch]:
     return [(data, "unrepaired_failure", lambda *_: None)]
@@ -21,7 +21,7 @@ def _last_failure_undone() -> list[Patch]:
     "--at ID restores an older snapshot if that one failed",
     scenario="owner",
     faults=(),
-    first_seed=46,
+    first_seed=98,
 )
 def _older_snapshot_restored() -> list[Patch]:
     return [(choice, "is_inexact", lambda *_: False)]

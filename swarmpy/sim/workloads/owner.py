@@ -32,6 +32,7 @@ _COMMITS: tuple[dict[str, str], ...] = ({}, {}, {"job": BAD_JOB}, {"job": BAD_JO
 """The images that are broken in a commit."""
 _ROLLBACK = re.compile(r"swarmpy stack rollback --data --to \d+(?: acme\w*)+")
 _RESTORE = re.compile(r"swarmpy snapshot restore(?: --overwrite| --(?:at|from|node) [\w:-]+)+ (acme\w+)")
+_UNCHANGED = re.compile(r"has not changed|Nothing was changed")
 _GONE = re.compile(r"snapshot.* (erased|lost)\b", re.IGNORECASE)
 _SNAPSHOT_ID = re.compile(r"\b[Ss]napshot ([0-9a-z]{12,25})\b")
 
@@ -158,7 +159,8 @@ class Owner:
         output = await running
         await self._cluster.settle()
         replacements = self._check(command, promised, start, succeeded=output.code == 0)
-        if replacements and output.code and not is_disturbed:
+        is_denied = not is_disturbed or _UNCHANGED.search(output.text)
+        if replacements and output.code and is_denied:
             self._violate("exact-rows", f"'{command}' failed, but has replaced {replacements[0].volume}")
         return Result(output, is_disturbed, replacements)
 
@@ -266,6 +268,27 @@ class Owner:
             status = await self._cluster.run_cli(shop.user, f"swarmpy status {shop.name}")
             told = [one.body for one in self._sim.messenger.received[RECEIVER][notified:]]
             self._note_way_to_before_failures(shop, [*others, status.text, *told])
+            restore = f"swarmpy service restore {shop.name}_web"
+            if restore in result.output.text + status.text and self._rng.random() < 0.7:
+                await self._restore_service(shop, restore, code.web)
+
+    async def _restore_service(self, shop: Shop, command: str, image: str) -> None:
+        """Return to a checkpoint, which has the old version's last row. The failed one's rows are kept."""
+        first = min((at for at, _, one in self._applications.starts if one == image), default=None)
+        if first is None:
+            return
+        volumes = [f"{shop.name}_{name}" for name in VOLUMES["web"]]
+        result = await self._run(
+            shop.user, command, {one: self._ledger.between(one, first, first) for one in volumes}
+        )
+        if result.output.code and not result.is_disturbed:
+            self._violate("way-back", f"'{command}' failed: {result.output.text}")
+        kept = [one for machine in self._sim.machines.values() for one in machine.volumes.content.values()]
+        if lost := [one for one in result.replacements if one.old not in kept]:
+            await self._note_ways_back(shop, replace(result, replacements=lost))
+        if result.replacements:
+            self.counts["checkpoints"] += 1
+            self._on_replaced(shop, is_rollback=False)
 
     def _note_way_to_before_failures(self, shop: Shop, texts: list[str]) -> None:
         """Each rollback in the texts promises the data from before the first of the failed releases."""
@@ -398,11 +421,17 @@ class Owner:
         volume = self._rng.choice(shop.volumes)
         home = self._applications.home_of(volume)
         if others := [name for name, machine in self._sim.machines.items() if machine is not home]:
-            command = f"swarmpy volume move --overwrite --to {self._rng.choice(others)} {volume}"
+            target = self._rng.choice(others)
+            old_copies = dict(self._sim.machines[target].volumes.content)
+            command = f"swarmpy volume move --overwrite --to {target} {volume}"
             result = await self._run(OWNER, command, {})
             if result.output.code and not result.is_disturbed:
                 self._violate("not-stuck", f"'{command}' failed: {result.output.text}")
-            self.counts["moves"] += not result.output.code
+            if result.output.code:
+                return
+            self.counts["moves"] += 1
+            for found in _RESTORE.finditer(result.output.text):
+                self._remember(shop, found[0], {found[1]: frozenset([old_copies[found[1]]])}, "a move")
 
     async def _remove(self, shop: Shop) -> None:
         """Remove a stack and one of its volumes, and deploy it again, before or after the way back."""
@@ -440,6 +469,10 @@ class Owner:
         if not is_restored:
             lost = Replacement(volume, min(old), b"", start, start)
             await self._note_ways_back(shop, Result(deployment, is_disturbed=False, replacements=[lost]))
+            await run(OWNER, "swarmpy snapshot create")
+            await self._follow(
+                replace(way, command=f"swarmpy snapshot restore --overwrite {volume}", life=0.0)
+            )
 
     async def _try_as_deployer(self, way: WayBack, volume: str) -> None:
         """Have the deployer ask for a removed volume of the other stack."""
@@ -480,11 +513,14 @@ class Owner:
         self._check(f"the loss of {machine.name}", promised, start, succeeded=True)
 
     async def _skip_time(self, _shop: Shop) -> None:
+        """Let hours pass while the daemons are stopped. A leader's cluster time would not follow a step."""
         seconds = HOUR * self._rng.choice((2, 26, 26, 72, 140))
         self._sim.trace.emit("model", f"{seconds / HOUR:g} hours pass")
         self._ledger.skipped += seconds
         for machine in self._sim.machines.values():
+            machine.kill()
             machine.clock.jump(int(seconds * 1e9))
+        await self._cluster.settle()
         await self._run(OWNER, "swarmpy snapshot create", {}, may_disturb=False)
 
 

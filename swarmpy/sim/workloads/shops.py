@@ -139,7 +139,7 @@ class Applications:
     def _write(self, machine: SimMachine, container: Container) -> None:
         if container.state != "running" or container.id in frozen_containers(machine.program_state):
             return
-        if container.image.startswith(BAD_WEB):
+        if container.image.startswith(BAD_WEB) and not _is_reached(container.image):
             self._append(machine, container, b" " + UNACKNOWLEDGED)
         elif container.written_volumes:
             container.connections += 1
@@ -156,3 +156,8 @@ class Applications:
 
 def _stack_of(container: Container) -> str:
     return container.name.partition(".")[0].rpartition("_")[0]
+
+
+def _is_reached(image: str) -> bool:
+    """Return whether a client gets through to a web image before it fails, as to every second one."""
+    return int(image.rpartition(":")[2]) % 2 == 1
