@@ -237,9 +237,12 @@ def _ways_back(state: ClusterState, scope: SnapshotScope, kept: kept_data.Kept) 
     if reason := coverage.why_not_undoable(state, scope.stack, stored, state.at + 1):
         yield f"a rollback cannot return all of this stack's data: {reason}"
         return
-    if command := data.undo_command(state, Release(id="", stack=scope.stack, number=scope.release)):
-        yield f"to undo this release with its data: {command}"
     failure = data.unrepaired_failure(state, scope.stack)
-    if failure is not None and data.is_undoable(state, failure):
+    if failure is not None and not data.is_undoable(state, failure):
+        failure = None
+    command = data.undo_command(state, Release(id="", stack=scope.stack, number=scope.release))
+    if command and (failure is None or state.at - failure.created_at > data.MAX_DEFAULT_AGE):
+        yield f"to undo this release with its data: {command}"
+    if failure is not None:  # this release's own snapshot has its damage
         command = data.undo_command(state, failure)
         yield f"to return to before release {failure.number}, which has failed: {command}"

@@ -78,10 +78,10 @@ def test_failed_releases_are_undone_in_volumes_and_in_the_folders_that_hold_data
     shop = Project(pair, "shop", tmp_path, ["./data:/data", "./logs:/logs", "uploads:/uploads", "db:/db"])
     create_database(shop.folder / "data/shop.db")
     shop.deploy("good")
-    assert UNDO.findall(shop.deploy("bad", code=1))[-1].endswith("--to 1 shop")
-    assert UNDO.findall(shop.deploy("worse", code=1))[-1].endswith("--to 1 shop")
-    (command,) = set(UNDO.findall(shop.run("status", 1)))
-    assert command.endswith("--to 1 shop")
+    command = "stack rollback --data --to 1 shop"
+    assert set(UNDO.findall(shop.deploy("bad", code=1))) == {command}
+    assert set(UNDO.findall(shop.deploy("worse", code=1))) == {command}
+    assert set(UNDO.findall(shop.run("status", 1))) == {command}
 
     output = shop.run("stack rollback --data shop")
     assert [shop.lines(target) for target in ("/data", "/uploads", "/db")] == [["good"]] * 3
@@ -113,7 +113,7 @@ def test_an_interrupted_restore_of_a_bound_volume_is_finished_and_the_migration_
     wiki.deploy()
     for number in range(1000):
         (wiki.bound / f"row{number}").write_text("early")
-    snapshot = wiki.run("snapshot create --quiet").split()[0]
+    snapshot = wiki.run("snapshot create --stack wiki --quiet").split()[0]
     wiki.deploy("migrated")
     for path in wiki.bound.glob("row*"):
         path.write_text("late")
@@ -136,3 +136,20 @@ def test_an_interrupted_restore_of_a_bound_volume_is_finished_and_the_migration_
     (way_back,) = RESTORE.findall(output)
     wiki.run(way_back)
     assert {path.read_text() for path in wiki.bound.glob("row*")} == {"late"}
+
+
+def test_a_lost_nodes_bound_volume_returns_in_the_same_folder_of_another_node(tmp_path):
+    options = "volume-opt=type=none,volume-opt=o=bind,volume-opt=device=/run/db"
+    with new_lab("lost-folder", workers=1) as cluster:
+        cluster.exec_on("w1", "sh", "-c", "mkdir /run/db && echo rows >/run/db/table")
+        cluster.swarmpy("node", "update", "--availability", "pause", "m1")
+        cluster.create("db", "--mount", f"src=db,dst=/db,{options}")
+        cluster.wait_running("db", 1, seconds=90)
+        cluster.swarmpy("node", "update", "--availability", "active", "m1")
+        cluster.swarmpy("snapshot", "create", seconds=120)
+        cluster.kill("w1", "daemon")
+        cluster.kill("w1", "engine")
+        wait_until(lambda: cluster.nodes()["w1"]["Status"] == "Down", 60, "w1 is down")
+        print(cluster.swarmpy("snapshot", "restore", "--from", "w1", "db", seconds=120).stderr)
+        assert cluster.exec_on("m1", "cat", "/run/db/table").stdout == "rows\n"
+        assert cluster.swarmpy("exec", "db", "cat", "/db/table").stdout == "rows\n"
