@@ -10,12 +10,12 @@ from msgspec.structs import replace
 
 from swarmpy.model import storage
 from swarmpy.model.commands import ReportFolders
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import BindSource, Volume
 from swarmpy.model.objects.volumes import FolderContent
 from swarmpy.model.streams.bind_sources import MAX_DATABASES, Source
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import history
 from swarmpy.plan.volumes.mounts import requested_volume
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -51,7 +51,8 @@ def due(state: ClusterState) -> dict[str, list[str]]:
     wanted = []
     for record in (one for one in _in_use(state) if is_reachable(state.nodes.get(one.node_id))):
         services = filter(None, (state.service_named(user.service) for user in record.users))
-        began_at = max((releases.get(history.stack_of(service), 0) for service in services), default=0)
+        stacks = (service.view.labels.get(NAMESPACE_LABEL, "") for service in services)
+        began_at = max((releases.get(stack, 0) for stack in stacks), default=0)
         inspected_at = record.folder.at if record.folder else 0
         if inspected_at < began_at or (isinstance(record, Volume) and is_new(record)):
             wanted.append((record.node_id, path_of(record)))
