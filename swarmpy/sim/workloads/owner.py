@@ -425,6 +425,9 @@ class Owner:
             old_copies = dict(self._sim.machines[target].volumes.content)
             command = f"swarmpy volume move --overwrite --to {target} {volume}"
             result = await self._run(OWNER, command, {})
+            if "wait for that" in result.output.text:  # the failure of a restore is kept for a minute
+                await asyncio.sleep(60)
+                result = await self._run(OWNER, command, {})
             if result.output.code and not result.is_disturbed:
                 self._violate("not-stuck", f"'{command}' failed: {result.output.text}")
             if result.output.code:
