@@ -5,10 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from swarmpy.api.render import timestamp
 from swarmpy.features.checkpoints.plan.admission import restore_command
 from swarmpy.features.snapshots.plan.problems import lost_copies
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.specs import SECOND
 from swarmpy.plan.volumes import checkpoints
 from tests.features.data_rollback.shop import Shop
 
@@ -77,6 +79,24 @@ def test_a_rollback_with_data_has_the_old_versions_last_write(shop, is_broken):
         assert (await shop.ended()).state == "succeeded"
 
     shop.after_a_new_image(scenario, is_broken=is_broken)
+
+
+def test_after_a_job_all_volumes_go_back_to_before_it(shop):
+    async def main():
+        shop.server = shop.leader
+        writing = asyncio.create_task(shop._write())
+        await shop.deploy(1)
+        await shop.submit("shop_migrate", 2, "job:2", job=True)
+        await shop.deploy(2)
+        await asyncio.sleep(15)
+        assert (await shop.checkpoint()).stored
+        volumes = (await shop.roll_back(dry_run=True))["data"]["volumes"]
+        started = min(task.created_at for task in (await shop.state()).tasks if task.job)
+        assert [one["name"] for one in volumes] == ["data", "files"]
+        assert max(one["taken_at"] for one in volumes) < timestamp(started + SECOND)
+        writing.cancel()
+
+    shop.run(main)
 
 
 @pytest.mark.parametrize("is_broken", [False, True])

@@ -15,7 +15,7 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.objects import Checkpoint, Snapshot, SnapshotScope, VolumeRestore, VolumeSnapshot
 from swarmpy.model.streams.checkpoints import Step
 from swarmpy.plan.levels import gate_is_open
-from swarmpy.plan.releases import history, local_copies
+from swarmpy.plan.releases import data, history, local_copies
 from swarmpy.plan.volumes.saved import Key, data_of
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -64,7 +64,8 @@ def queue(now: int, state: ClusterState, checkpoint: Checkpoint) -> list[Change]
 def _release_of(state: ClusterState, checkpoint: Checkpoint) -> int:
     """Return the release whose rollback gets this copy in place of the earlier one, or 0.
 
-    The earlier one stays if it is stored, and of one instant with other data of the service.
+    The earlier one stays if it is stored, and of one instant with other data of the service. After a job,
+    which may have taken long, the same holds for other data of the stack.
     """
     begun = [
         one for one in history.releases_of(state, checkpoint.stack) if one.created_at <= checkpoint.created_at
@@ -73,7 +74,10 @@ def _release_of(state: ClusterState, checkpoint: Checkpoint) -> int:
         return 0
     release = begun[-1]
     keys = _keys(checkpoint)
-    has_other_data = not data_of(state, {checkpoint.service}).keys() <= keys
+    services = {checkpoint.service}
+    if data.jobs_run(state, release):
+        services |= history.service_names(state, release.stack)
+    has_other_data = not data_of(state, services).keys() <= keys
     for run in state.snapshots:
         if run.scope and (run.scope.stack, run.scope.release) == (release.stack, release.number):
             is_earlier_checkpoint = run.copy >= release.created_at
