@@ -36,6 +36,17 @@ def fill(cluster, service, percent, name="file"):
     return shell(cluster, service, f"head -c {size} /dev/urandom >/data/{name}; sha256sum /data/{name}")
 
 
+def used_percent(cluster):
+    return int(shell(cluster, "db", "df /data | tail -n 1").split()[4].rstrip("%"))
+
+
+def occupy(cluster, percent, name="other"):
+    """Fill the small disk up to that percentage, not counting the local copies, which give way first."""
+    cluster.exec_on("m1", "sh", "-c", "rm -rf /var/lib/docker/volumes/*/swarmpy-copy")
+    length = DISK * (percent - used_percent(cluster)) // 100
+    cluster.exec_on("m1", "fallocate", f"--length={length}M", f"/run/small/{name}")
+
+
 def wait_for_data(cluster, service, digest, **options):
     def has_data():
         return shell(cluster, service, "sha256sum /data/file", check=False, **options) == digest
@@ -64,6 +75,11 @@ def on_terminal(cluster, *args, node):
 
 
 def test_a_wipe_and_a_removal_on_a_small_disk_can_be_undone():
+    def is_removed():
+        removals.append(cluster.swarmpy("volume", "rm", "--force", "db", seconds=120, check=False))
+        return not removals[-1].returncode
+
+    removals = []
     with new_lab("wipe", workers=0) as cluster:
         move_to_small_disk(cluster, "m1", DISK)
         start(cluster, "db", "m1")
@@ -77,16 +93,17 @@ def test_a_wipe_and_a_removal_on_a_small_disk_can_be_undone():
         wait_for_data(cluster, "db", digest)
 
         cluster.swarmpy("service", "rm", "db")
-        wait_until(lambda: not cluster.containers("db", "m1"), 60, "the task is gone")
-        removal = cluster.swarmpy("volume", "rm", "--force", "db", seconds=120).stderr
+        wait_until(is_removed, 60, "the volume is removed")
         snapshot(cluster)
-        cluster.swarmpy(*shlex.split(re.search(r"swarmpy (snapshot restore .*)", removal)[1]), seconds=120)
+        cluster.swarmpy(
+            *shlex.split(re.search(r"swarmpy (snapshot restore .*)", removals[-1].stderr)[1]), seconds=120
+        )
         start(cluster, "db", "m1")
         wait_for_data(cluster, "db", digest)
         assert not problems(cluster)
 
 
-def test_snapshots_give_way_in_order_and_say_so():
+def test_the_middle_gives_way_and_a_volume_that_cannot_fit_is_a_problem():
     def kept():
         return cluster.swarmpy("snapshot", "ls", "--format={{.ID}} {{.Status}}").stdout
 
@@ -109,16 +126,25 @@ def test_snapshots_give_way_in_order_and_say_so():
             assert "@127.0.0.1" not in problem["detail"]
             assert f"{taken[0]} complete" in kept(), "what cannot fit displaces nothing"
             cluster.swarmpy(*shlex.split(problem["fix"].rpartition("run: swarmpy ")[2]))
-            shell(cluster, "db", "rm /data/file")
             snapshot(cluster)
             assert not problems(cluster)
-
-            used = int(shell(cluster, "db", "df /data | tail -n 1").split()[4].rstrip("%"))
-            fill(cluster, "huge", 85 - used + 18, "more")
-            wait_until(lambda: "before it shrank" in str(problems(cluster)), 90, "the loss is reported")
         finally:
             print(cluster.swarmpy("status", check=False).stdout, kept(), shell(cluster, "db", "df /data"))
             print(*(line for line in log(cluster, "m1").splitlines() if "snapshot" in line), sep="\n")
+
+
+def test_the_application_displaces_the_history_first_and_a_way_back_with_a_notification():
+    with new_lab("application", workers=0) as cluster:
+        move_to_small_disk(cluster, "m1", DISK)
+        start(cluster, "db", "m1")
+        for percent in (7, 7, 0):
+            fill(cluster, "db", percent)
+            snapshot(cluster)
+        for step, reported in enumerate(([], ["Snapshot erased for disk space"])):
+            occupy(cluster, 89, f"other{step}")
+            wait_until(lambda: used_percent(cluster) < 85, 90, "a snapshot gives way")
+            assert [one["label"] for one in problems(cluster) if one["kind"] == "snapshot"] == reported
+        assert "db before it shrank by half" in str(problems(cluster))
 
 
 def test_a_snapshot_that_the_threshold_refuses_gets_room_and_is_repeated():
@@ -131,8 +157,7 @@ def test_a_snapshot_that_the_threshold_refuses_gets_room_and_is_repeated():
         for _ in range(3):
             fill(cluster, "db", 6)
             snapshot(cluster)
-        used = int(shell(cluster, "db", "df /data | tail -n 1").split()[4].rstrip("%"))
-        cluster.exec_on("m1", "fallocate", f"--length={DISK * (82 - used) // 100}M", "/run/small/other")
+        occupy(cluster, 82)
         digest = fill(cluster, "db", 6)
         assert not snapshot(cluster, check=False)
         try:
@@ -169,8 +194,7 @@ def test_workers_hand_over_and_the_last_manager_shows_the_password():
         digest = fill(cluster, "db", 10)
         key = snapshot(cluster)
         shell(cluster, "db", "rm /data/file")
-        used = int(shell(cluster, "db", "df /data | tail -n 1").split()[4].rstrip("%"))
-        cluster.exec_on("m1", "fallocate", f"--length={DISK * (79 - used) // 100}M", "/run/small/other")
+        occupy(cluster, 79)
         for worker in cluster.workers:
             cluster.swarmpy("node", "update", "--availability=drain", worker)
         cluster.swarmpy("leave", node="w1", seconds=120)
