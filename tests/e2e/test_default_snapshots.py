@@ -133,7 +133,7 @@ def test_snapshots_fail_no_write_on_a_disk_that_fills():
             assert outcomes[0]
             assert not outcomes[-1]
             status = cluster.swarmpy("status", check=False).stdout
-            assert "data: No recent snapshot" in status or "last snapshot failed" in status
+            assert "data: No recent snapshot" in status or "failed snapshot" in status
             shell("rm /data/*[0-8]")
             wait_until(create, 60, "snapshots recover")
             print(cluster.swarmpy("status", check=False).stdout, cluster.swarmpy("volume", "ls").stdout)

@@ -26,6 +26,7 @@ lazy from swarmpy.features.snapshots.plan.status import Protection, protections
 RETRY_TIME = 5 * MINUTE
 """How long it takes to repeat a snapshot, once there is room for it or its node is back."""
 MAX_FIXES = 3
+_FAILED = "the last attempt failed"
 _CREATE = "run 'swarmpy snapshot create'"
 _OWN_TOOLS = (
     "back it up with the tools of that storage, and name it in 'swarmpy snapshot configure --exclude'"
@@ -105,12 +106,13 @@ def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
         found += [("network storage and plugins are left out", _OWN_TOOLS, name, 0) for name in remote]
     for reason, group in groupby(sorted(found), key=itemgetter(0)):
         _, fixes, names, sizes = zip(*group, strict=True)
+        label = "Failed snapshot" if reason == _FAILED else "No recent snapshot"
         yield Problem(
             kind="volume-snapshot",
             subject=reason,
             name=listed(set(names)),
             severity="warning",
-            label="No recent snapshot" + (f" of {format_bytes(sum(sizes))}" if sum(sizes) else ""),
+            label=label + (f" of {format_bytes(sum(sizes))}" if sum(sizes) else ""),
             detail=f"{reason}, so data would be lost with its disk",
             fix="; ".join(list(dict.fromkeys(fixes))[:MAX_FIXES]),
             link="volumes",
@@ -137,7 +139,7 @@ def _cause(settings: SnapshotSettings, protection: Protection) -> tuple[str, str
     if entry.left_out == "device":
         return "a volume with the option device is left out", _OWN_TOOLS
     if protection.health == "failed":
-        return "the last attempt failed", protection.error
+        return _FAILED, protection.error
     if protection.health == "overdue":
         return "one is overdue", _CREATE
     if protection.health == "pending" and not settings.schedule:
