@@ -16,6 +16,7 @@ import struct
 import subprocess
 from collections.abc import Iterable
 from dataclasses import replace
+from itertools import takewhile
 from typing import NamedTuple
 
 from swarmpy.adapters.linux import ip_config, netlink
@@ -45,6 +46,7 @@ _IFLA_GROUP, _RESTRICTED_GROUP = 27, 0x5377
 _CANDIDATE_SUBNETS = ("172.30.0.0/30", "172.31.255.252/30", "10.255.255.252/30", "192.168.255.252/30",
            "100.127.255.252/30", "198.19.255.252/30")  # fmt: skip
 _FORWARD, _DOCKER_USER = "FORWARD", "DOCKER-USER"
+_REFUSING_ALL = ("-A FORWARD -j REJECT", "-A FORWARD -j DROP")
 _XTABLES_WAIT = "2"
 """Seconds to wait for the xtables lock. Short, because a hung holder would stall all of the node's network
 updates. A failed check or change is retried soon.
@@ -236,28 +238,27 @@ def missing_accept_commands(*, legacy_only: bool = False) -> list[list[str]]:
 
     Docker drops traffic forwarded between links that it does not own, and an accept in another table cannot
     undo a drop. Our exceptions follow the jump to DOCKER-USER, as Docker's do, so the administrator's rules
-    there still apply. Without that jump (the Engine uses nftables, or is rewriting the chain) they are
-    appended, ahead of only the policy.
+    there still apply. Without that jump (the Engine uses nftables, or is rewriting the chain) they come last,
+    ahead of only the policy or a rule that refuses everything, as in Oracle Cloud's images.
 
     With `legacy_only`, check only legacy iptables, whose changes produce no netlink notifications.
     """
     commands: list[list[str]] = []
     for program in _iptables_binaries(legacy_only=legacy_only):
-        rules = _list_rules(program, _FORWARD)
+        listed = _list_rules(program, _FORWARD)
+        rules = [rule for rule in listed if rule.startswith("-A ")]
         jump = f"-A {_FORWARD} -j {_DOCKER_USER}"
-        if jump not in rules:
-            absent = [rule for rule in _accept_rules() if rules and rule not in rules]
-            commands += [[program, "-w", _XTABLES_WAIT, *rule.split()] for rule in absent]
-            continue
-        rules = [rule for rule in rules if rule.startswith("-A ")]
-        before = rules[: rules.index(jump)]
-        missing = [rule for rule in _accept_rules() if rule not in rules[len(before) :]]
+        start = rules.index(jump) + 1 if jump in rules else 0
+        reached = list(takewhile(lambda rule: not rule.startswith(_REFUSING_ALL), rules[start:]))
+        missing = [rule for rule in _accept_rules() if listed and rule not in reached]
         if not missing:
             continue
         # Older versions put the rules at the top of DOCKER-USER, bypassing the administrator's rules.
         stale = [rule for rule in _accept_rules(_DOCKER_USER) if rule in _list_rules(program, _DOCKER_USER)]
-        stale += [rule for rule in _accept_rules() if rule in before]
-        position = len(before) + 2 - sum(rule in before for rule in _accept_rules())
+        stale += [
+            rule for rule in _accept_rules() if rule in rules[:start] or (rule in missing and rule in rules)
+        ]
+        position = (start or len(reached)) + 1 - sum(rule in rules[:start] for rule in _accept_rules())
         commands += [[program, "-w", _XTABLES_WAIT, "-D", *rule.split()[1:]] for rule in stale]
         commands += [
             [program, "-w", _XTABLES_WAIT, "-I", _FORWARD, str(position), *rule.split()[2:]]
