@@ -17,7 +17,7 @@ HTTPS = {
 def git(monkeypatch):
     """The host `git.test` has a repository, and no other answers."""
 
-    async def list_branches(_self, repository):
+    async def list_branches(_self, repository, **_):
         found = Listing(heads={"trunk": "a" * 40}, default_branch="trunk")
         return found if "git.test" in repository.url else Listing(error="timed out")
 

@@ -24,7 +24,7 @@ async def follow(rig, body):
 
 @pytest.mark.parametrize("change", [{"previews": ""}, {"previews": "fix/*"}, {"preview_domain": "new.test"}])
 async def test_a_setting_that_removes_a_preview_says_so(rig, monkeypatch, change):
-    async def list_branches(_self, _repository):
+    async def list_branches(_self, _repository, **_):
         return Listing(heads=dict.fromkeys(("main", "cart", "pay"), "a" * 40))
 
     monkeypatch.setattr(SimGit, "list_branches", list_branches)
@@ -89,7 +89,7 @@ async def test_the_deploy_key_is_offered_only_if_the_repository_cannot_be_read(r
 @pytest.mark.parametrize("answer", [{"error": "timed out"}, {"error": "Permission denied", "denied": True}])
 async def test_only_a_refusal_asks_for_the_deploy_key(rig, monkeypatch, capfd, answer):
     await follow(rig, HTTPS)
-    monkeypatch.setattr(SimGit, "list_branches", lambda *_: asyncio.sleep(0, Listing(**answer)))
+    monkeypatch.setattr(SimGit, "list_branches", lambda *_, **__: asyncio.sleep(0, Listing(**answer)))
     words = ["-H", f"unix://{rig.socket}", "stack", "follow", "blog", "git@git.test:blog.git"]
     code = await asyncio.to_thread(main, words)
     out, err = capfd.readouterr()

@@ -167,3 +167,19 @@ def test_a_new_service_gets_the_digest_that_head_gave(commits, registry):
     registry.lacks_manifests = True
     assert "no manifest" not in commits.push(project())
     assert digest(commits) == OLD
+
+
+def test_a_commit_fetches_no_manifest_that_has_not_changed(commits, registry, monkeypatch):
+    commits.push(project(""))
+    fetched = []
+
+    async def describe(_self, reference, auth):
+        fetched.append(reference)
+        return await registry.describe(reference, auth)
+
+    monkeypatch.setattr(SimGit, "describe", describe)
+    commits.push(project("") + "# changed\n")
+    assert (fetched, digest(commits)) == ([], OLD)
+    registry.digest = NEW
+    commits.push(project("") + "# changed again\n")
+    assert (len(fetched), digest(commits)) == (1, NEW)

@@ -57,8 +57,9 @@ async def test_lists_branches_and_pins_the_host_key(server, project):
     repository = server[1]
     commit = project.push("First")
     project.push("Other", branch="--upload-pack=x/é")
-    listing = await GIT.list_branches(repository)
+    listing = await GIT.list_branches(repository, with_default=True)
     assert (listing.error, listing.default_branch, listing.heads["main"]) == ("", "main", commit)
+    assert (await GIT.list_branches(repository)).heads == listing.heads
     assert "--upload-pack=x/é" in listing.heads
     assert (project.folder / "host_key.pub").read_text().startswith(listing.host_key)
     other = " ".join((project.folder / "key.pub").read_text().split()[:2])

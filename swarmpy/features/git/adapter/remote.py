@@ -1,6 +1,6 @@
 """Runs git against a repository's server, inside the jail.
 
-As a program, it answers a `GitRepository` with its `Listing`. It leaves out the Compose loader, whose import
+As a program, it answers a repository with its `Listing`. It leaves out the Compose loader, whose import
 would be most of a poll's cost.
 """
 
@@ -105,10 +105,13 @@ def write_credentials(repository: GitRepository) -> None:
     give(KEYS / "token", repository.token and f"https://{login}@{host}\n")
 
 
-def list_branches(repository: GitRepository) -> Listing:
-    """Ask for the branches."""
+def list_branches(repository: GitRepository, *, with_default: bool = False) -> Listing:
+    """Ask for the branches. For the default one, the server sends all refs, also those of pull requests."""
     try:
-        text = git("ls-remote", "--symref", "--", repository.url, "HEAD", "refs/heads/*")
+        if with_default:
+            text = git("ls-remote", "--symref", "--", repository.url, "HEAD", "refs/heads/*")
+        else:
+            text = git("ls-remote", "--heads", "--", repository.url)
     except GitError as error:
         throttled = bool(_THROTTLED.search(str(error)))
         denied = str(error) != _CHANGED_KEY and not throttled and not _NO_ANSWER.search(str(error))
@@ -124,10 +127,10 @@ def list_branches(repository: GitRepository) -> Listing:
 
 def main() -> None:
     """Serve one poll."""
-    repository = decoding.from_json(receive(), GitRepository)
+    repository, with_default = decoding.from_json(receive(), tuple[GitRepository, bool])
     jail.enter({})
     write_credentials(repository)
-    send(msgspec.json.encode(list_branches(repository)))
+    send(msgspec.json.encode(list_branches(repository, with_default=with_default)))
 
 
 if __name__ == "__main__":

@@ -49,7 +49,9 @@ class _Sandbox:
             cause = lines[-1][:300] if lines else _EXHAUSTED
             raise InvalidArgument(f"the process that reads the repository failed: {cause}") from None
 
-    async def ask[T](self, request: Request | GitRepository, reply: type[T], timeout: float) -> T:
+    async def ask[T](
+        self, request: Request | tuple[GitRepository, bool], reply: type[T], timeout: float
+    ) -> T:
         self.send(msgspec.json.encode(request))
         try:
             async with asyncio.timeout(timeout):
@@ -110,11 +112,11 @@ async def _sandbox(
 class GitRepositories:
     """Implements `Repositories`."""
 
-    async def list_branches(self, repository: GitRepository) -> Listing:
+    async def list_branches(self, repository: GitRepository, *, with_default: bool = False) -> Listing:
         """Ask for the branches."""
         try:
             async with _sandbox("remote", repository, children.BRIEF) as sandbox:
-                return await sandbox.ask(repository, Listing, LIST_TIMEOUT)
+                return await sandbox.ask((repository, with_default), Listing, LIST_TIMEOUT)
         except ClusterError as error:
             return Listing(error=error.message)
 

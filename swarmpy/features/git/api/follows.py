@@ -135,7 +135,9 @@ class FollowsApi:
             repository = self._repository(old.repository, changes)
             settings = self._settings(old.settings or FollowSettings(), changes)
             given = _with_routes(state, name, changes)
-            listing = await self._ports().repositories.list_branches(repository)
+            listing = await self._ports().repositories.list_branches(
+                repository, with_default=not settings.branch
+            )
             repository = replace(repository, host_key=repository.host_key or listing.host_key)
             settings = replace(settings, branch=settings.branch or listing.default_branch or "main")
             accepted = settings if settings.branch in listing.heads else None

@@ -73,6 +73,10 @@ class Pinning:
         if runs and runs == _digest_of(spec):
             deployment.keep_deployed(spec, old)
             return
+        # A registry counts a GET of a manifest as a pull, and a HEAD not.
+        if runs and "@" not in wanted and (await self.registries.look_up(name, auth)).digest == runs:
+            deployment.keep_deployed(spec, old)
+            return
         is_limited = False
         try:
             if found := await self.registries.describe(wanted, auth):
