@@ -52,7 +52,7 @@ INITIAL_VARIABLES = frozenset(
 """Read only while the data directory is empty. With the suffix _FILE, each names a file with the value."""
 INITIAL_SCRIPTS = "/docker-entrypoint-initdb.d"
 DATA_DIRECTORIES = ("/var/lib/postgresql", "/var/lib/mysql", "/data/db")
-DEFAULT_DIRECTORIES = {
+_DEFAULT_DIRECTORIES = {
     "PostgreSQL": "/var/lib/postgresql (before version 18, /var/lib/postgresql/data)",
     "MongoDB": "/data/db",
     "MySQL": "/var/lib/mysql",
@@ -62,6 +62,7 @@ DEFAULT_DIRECTORIES = {
     "RabbitMQ": "/var/lib/rabbitmq",
     "ClickHouse": "/var/lib/clickhouse",
     "InfluxDB": "/var/lib/influxdb2",
+    "Elasticsearch": "/usr/share/elasticsearch/data",
 }
 """Where the official images keep their data, for messages."""
 MARKER_FILES = frozenset({"PG_VERSION", "WiredTiger", "aria_log_control", "data.mdb", "ibdata1"})
@@ -73,6 +74,19 @@ SQLITE_SUFFIXES = (".db", ".db3", ".s3db", ".sl3", ".sqlite", ".sqlite3", ".sqli
 def of_image(repository: str) -> str:
     """Return the database or queue that an image is named after, or ""."""
     return _BY_IMAGE.get(repository.rpartition("/")[2], "")
+
+
+def default_directory(repository: str) -> tuple[str, str]:
+    """Return the name of an image's database and where it keeps its data, or two empty strings."""
+    name = of_image(repository)
+    if repository.rpartition("/")[2] == "elasticsearch":
+        name = "Elasticsearch"
+    return (name, _DEFAULT_DIRECTORIES[name]) if name in _DEFAULT_DIRECTORIES else ("", "")
+
+
+def is_client_port(port: int) -> bool:
+    """Return whether this is the usual port of a database or queue."""
+    return port in _BY_PORT
 
 
 def listening_on(port: int, repository: str) -> str:

@@ -37,11 +37,10 @@ def findings(state: ClusterState, service: Service) -> list[Finding]:
 def _server(task: Task) -> Finding | None:
     """Describe a database server whose image declares no volume, and that was given no mount for its data."""
     container = task.view.container
-    name = databases.of_image(repository_of(container.image))
-    directory = databases.DEFAULT_DIRECTORIES.get(name)
+    name, directory = databases.default_directory(repository_of(container.image))
     writable = (mount for mount in container.mounts if not mount.read_only)
     has_folder = any(mount.type != "bind" or not posixpath.splitext(mount.target)[1] for mount in writable)
-    if directory is None or has_folder or task.status.image_volumes or _saves_nothing(task):
+    if not directory or has_folder or task.status.image_volumes or _saves_nothing(task):
         return None
     return (
         f"{name} has no mount for its data, which is lost whenever its task is replaced",

@@ -36,6 +36,7 @@ def said(cluster) -> list[str]:
     ("text", "warns"),
     [
         (service("redis:8"), True),
+        (service("docker.elastic.co/elasticsearch/elasticsearch:9.1.0"), True),
         (service("valkey/valkey", Mounts=[{"Type": "bind", "Source": "/a", "Target": "/redis.conf"}]), True),
         (service("redis:8", Args=["--save", "", "--appendonly", "yes"]), True),
         (service("redis:8", Args=["--save", ""]), False),

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarmpy.model import status_text
+from swarmpy.model import databases, status_text
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import Task
@@ -186,11 +186,13 @@ def early_check(assigned: AssignedTask, one: StartedContainer, listeners: int) -
     """Return the check that spares a task the wait for the Engine's first one.
 
     PostgreSQL and MySQL first run a temporary server on a Unix socket, which passes the usual check. So the
-    task must listen on one of its ports, or have as many `listeners` as the task that it replaces.
+    task must listen on one of its ports, or have as many `listeners` as the task that it replaces. The ports
+    that clients use count first, because RabbitMQ opens its others, and passes its check, seconds earlier.
     """
     if one.health != "starting" or assigned.job or not one.pid:
         return ()
-    ports = _task_ports(assigned, one.exposed_ports).union(one.exposed_ports)
+    known = frozenset(port for port in one.exposed_ports if databases.is_client_port(port))
+    ports = known or _task_ports(assigned, one.exposed_ports) or frozenset(one.exposed_ports)
     if assigned.expected_listeners and listeners >= assigned.expected_listeners:
         ports = frozenset()
     return (AwaitCheck(assigned.id, one.id, one.pid, ports),)
