@@ -60,11 +60,15 @@ def resolve_advertise(text: str, listening: tuple[str, int], interfaces: Interfa
             "could not find an IP address to advertise on this host: specify one with --advertise-addr"
         )
     if len(candidates) > 1:
-        first = candidates[0]
-        second = candidates[1]
+        names = [item.name for item in candidates]
+        listed = [
+            f"{item.address} on {item.name}"
+            + (" as a secondary address" if item.name in names[:index] else "")
+            for index, item in enumerate(candidates)
+        ]
         raise InvalidArgument(
             "could not choose an IP address to advertise since this system has multiple addresses on "
-            f"different interfaces ({first.address} on {first.name} and {second.address} on {second.name}) "
+            f"different interfaces ({' and '.join(listed)}) "
             "- specify one with --advertise-addr"
         )
     return candidates[0].address, listening[1]

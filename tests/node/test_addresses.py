@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from swarmpy.model.errors import InvalidArgument
 from swarmpy.node.addresses import resolve_advertise, resolve_after_move, resolve_data_path, resolve_listen
 from swarmpy.node.dependencies import Interface
 
@@ -47,3 +48,10 @@ def test_address_after_move(listening: str, seen: list[str], found: tuple[str, s
 @pytest.mark.parametrize("seen", [[], [""], ["10.0.0.9"]])
 def test_no_address_after_move_without_route(seen: list[str]) -> None:
     assert resolve_after_move("[::]:2377", seen) is None
+
+
+def test_an_ambiguous_host_is_told_all_of_its_addresses() -> None:
+    found = [Interface("eth0", "192.0.2.48"), Interface("eth0", "10.19.0.5"), Interface("eth1", "10.110.0.2")]
+    with pytest.raises(InvalidArgument) as error:
+        resolve_advertise("", ("0.0.0.0", 2377), lambda: found)
+    assert "10.19.0.5 on eth0 as a secondary address and 10.110.0.2 on eth1)" in str(error.value)
