@@ -3,11 +3,11 @@
 import ipaddress
 from collections.abc import Iterator
 
-from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.lifecycle import Role, TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec
-from swarmpy.plan import constraints
+from swarmpy.plan import constraints, engine_versions
 from swarmpy.plan.constraints import Constraint
 from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.orchestrator.modes.registry import mode_of
@@ -27,6 +27,17 @@ def check_satisfiable(old: Service | None, spec: ServiceSpec) -> None:
         return
     if reason := next(_impossibilities(constraints.parse_all(expressions) or ()), ""):
         raise InvalidArgument(f"no node can ever satisfy {reason}")
+
+
+def check_engines(state: ClusterState, old: Service | None, spec: ServiceSpec) -> None:
+    """Raise FailedPrecondition if every node's Engine would drop a setting of the tasks. A service that
+    has it already can still be changed in ways that replace no task.
+    """
+    need = engine_versions.needed(spec.task_template.container)
+    if need is None or not state.nodes or (old is not None and old.view.task_template == spec.task_template):
+        return
+    if all(engine_versions.is_older(node.description.engine_version, need.version) for node in state.nodes):
+        raise FailedPrecondition(f"{need}, which no node has: upgrade one, or remove that setting")
 
 
 def _impossibilities(parsed: tuple[Constraint, ...]) -> Iterator[str]:

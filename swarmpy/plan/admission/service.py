@@ -69,6 +69,7 @@ def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
     text, spec = _validate(state, raw)
     limits.check(state, None, spec)
     placement.check_satisfiable(None, spec)
+    placement.check_engines(state, None, spec)
     dependencies.check(state, None, spec)
     existing = state.service_named(spec.name)
     if existing is not None or command.id in state.services:
@@ -252,6 +253,7 @@ def apply_update(
         raise InvalidArgument(f"unrecognized rollback option {command.rollback}")
     limits.check(state, service, spec)
     placement.check_satisfiable(service, spec)
+    placement.check_engines(state, service, spec)
     dependencies.check(state, service, spec)
     changed = _task_spec_parts(raw) != _task_spec_parts(parse_spec(service.spec))
     changed |= changes_endpoint(service.spec, text)

@@ -15,7 +15,7 @@ from swarmpy.model.lifecycle import Availability, NodeState, TaskState, holds_re
 from swarmpy.model.objects import Node, NodeDescription, Resource, Task
 from swarmpy.model.platforms import architecture
 from swarmpy.model.specs import GenericResource, Platform, TaskTemplate, endpoint_view, template_view
-from swarmpy.plan import constraints, devices
+from swarmpy.plan import constraints, devices, engine_versions
 from swarmpy.plan.allocator.attachments import NetworkSummary, task_network_ids
 from swarmpy.plan.nodes.status import availability
 
@@ -41,6 +41,8 @@ class Requirements(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
     named: tuple[tuple[str, str], ...] = ()
     """(kind, name) of the generic resources requested by name; they are also counted in `generic`."""
     devices: Request = NOTHING
+    engine: int = 0
+    """The oldest major version of the Engine that has all of its settings."""
 
     @property
     def static_key(self) -> tuple[object, ...]:
@@ -54,6 +56,7 @@ class Requirements(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
             self.log_driver,
             self.encrypted,
             self.devices,
+            self.engine,
         )
 
 
@@ -65,7 +68,9 @@ def spec_requirements(template: str, endpoint: str, *, encrypted: bool = False) 
     view = template_view(template)
     reserved = view.resources.reservations
     log = view.log_driver.name if view.log_driver else ""
+    need = engine_versions.needed(view.container)
     return Requirements(
+        engine=need.version if need else 0,
         cpus=reserved.nano_cpus,
         memory=reserved.memory_bytes,
         generic=_sum_generic(reserved.generic_resources),
@@ -274,6 +279,12 @@ def _encryption_filter(required: Requirements, info: NodeInfo, service_id: str) 
     return not required.encrypted or "encryption" in info.node.description.features
 
 
+def _engine_filter(required: Requirements, info: NodeInfo, service_id: str) -> bool:
+    return not required.engine or not engine_versions.is_older(
+        info.node.description.engine_version, required.engine
+    )
+
+
 def _constraint_filter(required: Requirements, info: NodeInfo, service_id: str) -> bool:
     return constraints.node_matches(required.constraints, info.node)
 
@@ -369,6 +380,12 @@ FILTERS = (
     Filter(
         "platforms", _platform_filter, "unsupported platform on 1 node", "unsupported platform on {} nodes"
     ),
+    Filter(
+        "engine",
+        _engine_filter,
+        "Docker Engine too old for the mounts on 1 node",
+        "Docker Engine too old for the mounts on {} nodes",
+    ),
     _device_filter(
         "privileged", "privileged access not allowed", ": needs the daemon flag --allow-privileged"
     ),
@@ -388,7 +405,7 @@ FILTERS = (
         status_text.MAX_REPLICAS_EXCEEDED,
     ),
 )
-"""SwarmKit's order, plus `encryption` and the device filters. A node is counted under the first
+"""SwarmKit's order, plus `encryption`, `engine` and the device filters. A node is counted under the first
 filter that it fails.
 """
 
@@ -400,6 +417,7 @@ def passes_static_filters(required: Requirements, info: NodeInfo) -> bool:
         and _encryption_filter(required, info, "")
         and _constraint_filter(required, info, "")
         and _platform_filter(required, info, "")
+        and _engine_filter(required, info, "")
         and _has_devices(required, info)
     )
 

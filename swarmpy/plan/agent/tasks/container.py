@@ -25,6 +25,7 @@ from swarmpy.model.specs import (
     endpoint_view,
     template_view,
 )
+from swarmpy.plan import engine_versions
 from swarmpy.plan.agent.network import private_networks
 from swarmpy.plan.agent.network.endpoints import (
     OPTION_PREFIX,
@@ -86,6 +87,9 @@ def create_body(
     template = template_view(task.template)
     spec = expand_container(template.container, template_context(task, node))
     _reject_unsupported(template, spec)
+    need = engine_versions.needed(spec)
+    if need and engine_versions.is_older(node.engine_version, need.version):
+        raise ContainerError(f"{need}, and this node has {node.engine_version}: upgrade its Engine")
     ports = _host_ports(task)
     body: dict[str, Any] = {
         "Image": engine_image(spec, node.architecture),
