@@ -205,6 +205,15 @@ async def test_a_removed_volume_is_offered_to_its_deployment_and_to_a_restore_of
     assert await history.restore(user, *RESTORE, "shop_data") == {"shop_data": "chosen"}
 
 
+async def test_the_copy_that_a_move_left_does_not_hide_a_removal(history):
+    await history.take()
+    await history.remove("shop")
+    state = history.team.state
+    other = next(node for node in state.nodes if node.id != history.node.id)
+    history.change(Put(replace(new_volume(state, "shop_data", other.id), moved_to=history.node.id)))
+    assert "volume shop_data was removed" in str(await history.deploy("shop", "data", text="empty"))
+
+
 async def test_a_volume_that_was_never_removed_needs_no_choice(history):
     await three_snapshots(history)
     assert await history.restore(history.team.ci, *RESTORE, "shop_data") == {"shop_data": "three"}

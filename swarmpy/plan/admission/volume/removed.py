@@ -17,8 +17,12 @@ def removal_warnings(state: ClusterState, _old: Service | None, new: Service) ->
         return
     stack = stack_of(new)
     mounted = task_volumes(state, new_task(state.at, state, new, 1, origin="stack"), "", new)
-    for name in sorted(one for one in mounted if not state.volumes_named(one)):
-        entries = [entry for entry in volume_entries(state).values() if entry.name == name]
+    for name in sorted(mounted):
+        if not all(copy.moved_to for copy in state.volumes_named(name)):  # no task starts on what a move left
+            continue
+        entries = [
+            one for key, one in volume_entries(state).items() if key[0] == name and not state.volume_on(*key)
+        ]
         if not entries or not all(entry.retired and entry.method != EXCLUDED for entry in entries):
             continue
         last = max(entries, key=lambda entry: entry.taken_at)
