@@ -1,0 +1,35 @@
+"""Each way back that the product prints gives the rows that it promised."""
+
+import pytest
+
+from swarmpy.sim.mutants.base import planted
+from swarmpy.sim.mutants.cluster import ALL_BUGS
+from swarmpy.sim.runs import first_violation
+from tests.sim.command import assert_clean, batches, simulate
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("seeds", batches(60, size=5, default=0))
+def test_seeds(seeds):
+    assert_clean("owner", seeds)
+
+
+def test_replay_is_independent_of_hash_seed():
+    options = ("--world", "owner", "--seed", "1", "--transcript")
+    assert simulate(*options, hash_seed="1") == simulate(*options, hash_seed="2")
+
+
+@pytest.mark.parametrize(
+    ("name", "command"),
+    [
+        ("last-failure-undone", "stack rollback --data"),
+        ("older-snapshot-restored", "restore --overwrite --at"),
+    ],
+)
+def test_a_way_back_that_gives_other_rows_is_found(name, command):
+    bug = ALL_BUGS[name]
+    with planted(name):
+        outcome = first_violation("owner", range(bug.first_seed, bug.first_seed + bug.max_seeds), faults=())
+    assert outcome.violation.rule == "exact-rows"
+    assert command in outcome.violation.message
