@@ -81,6 +81,7 @@ def test_failed_releases_are_undone_in_volumes_and_in_the_folders_that_hold_data
     command = "stack rollback --data --to 1 shop"
     assert set(UNDO.findall(shop.deploy("bad", code=1))) == {command}
     assert set(UNDO.findall(shop.deploy("worse", code=1))) == {command}
+    wait_until(lambda: "Release 3 failed" in shop.run("status", 1), 60, "the failure is reported")
     assert set(UNDO.findall(shop.run("status", 1))) == {command}
 
     output = shop.run("stack rollback --data shop")
