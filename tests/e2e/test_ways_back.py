@@ -119,7 +119,7 @@ def test_a_deployer_gets_its_own_data_back_and_no_other(tmp_path):
         site.run("volume rm --force acme_data")
         [way_back] = restores_in(site.deploy())
         site.write("new")
-        site.snapshot()
+        latest = site.snapshot()
         choices = restores_in(site.run("snapshot restore --overwrite acme_data", code=1))
         assert choices[0] == way_back
         assert site.read() == "new"
@@ -135,6 +135,14 @@ def test_a_deployer_gets_its_own_data_back_and_no_other(tmp_path):
         assert site.shell("stat -c '%u:%g %a' /data; ls /data").split() == ["70:71", "700", "imported"]
         site.run(undo)
         assert site.read() == "new"
+
+        site.run(f"snapshot restore --at {latest} --as acme_old_data --node w1 acme_data")
+        site.run(f"volume import --node m1 acme_old_data {archive}")
+        [undo] = restores_in(site.run("volume move --overwrite --node m1 --to w1 acme_old_data"))
+        site.run(undo)
+        site.run(f"volume export --node w1 acme_old_data {tmp_path}/undone.tar")
+        with tarfile.open(tmp_path / "undone.tar") as tar:
+            assert tar.extractfile("./rows").read() == b"new\n"
 
 
 async def shown_commands(cluster, expired):
