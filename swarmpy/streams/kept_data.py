@@ -4,7 +4,6 @@
 """
 
 import asyncio
-import shlex
 from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, Protocol
@@ -13,7 +12,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import AnyCommand, Result, StartSnapshot
 from swarmpy.model.errors import ClusterError, FailedPrecondition
-from swarmpy.model.ids import SHORT_ID_LENGTH, derive_id
+from swarmpy.model.ids import derive_id
 from swarmpy.model.labels.snapshots import RELEASE_LABEL
 from swarmpy.model.objects import Node, Snapshot, SnapshotScope, VolumeSnapshot
 from swarmpy.model.snapshots import is_path
@@ -22,7 +21,6 @@ from swarmpy.model.streams import snapshots as ss
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases import history, local_copies
 from swarmpy.plan.volumes import saved
-from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, open_call
@@ -140,11 +138,8 @@ async def before_release(control: Control, need: Need) -> Kept:
 
 def way_back(state: ClusterState, snapshot_id: str, keys: Iterable[Key]) -> list[str]:
     """Return a line for each volume, with the command that takes it back to a snapshot."""
-    command = f"swarmpy snapshot restore --overwrite --at {snapshot_id[:SHORT_ID_LENGTH]}"
-    return [
-        f"To get the earlier data back: {command} --from {node_name(state, node)} {shlex.quote(name)}"
-        for name, node in keys
-    ]
+    commands = (saved.restore_command(state, key, snapshot_id, overwrite=True) for key in keys)
+    return [f"To get the earlier data back: {command}" for command in commands]
 
 
 def ways_back_since(before: ClusterState, state: ClusterState, names: Container[str]) -> Iterator[str]:
