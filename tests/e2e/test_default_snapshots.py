@@ -33,11 +33,11 @@ touch /dev/shm/failed /dev/shm/done
 
 def follow_advice(cluster, text):
     """Run the command that `text` recommends, and return its output."""
-    found = re.search(r"swarmpy (snapshot restore [^'`\n]*)", text)
+    found = re.search(r"swarmpy ((?:snapshot restore|stack rollback --data) [^'`\n]*)", text)
     assert found, text
     done = cluster.swarmpy(*shlex.split(found[1]), seconds=120)
-    print(done.stderr)
-    return done.stderr
+    print(done.stdout, done.stderr)
+    return done.stdout + done.stderr
 
 
 @pytest.mark.postgres
