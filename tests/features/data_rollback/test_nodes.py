@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from swarmpy.api.resources.services import ServicesApi
 from swarmpy.api.volumes.operations import VolumeOperations
 from swarmpy.features.data_rollback.plan.choice import choose_releases
 from swarmpy.features.history.plan.actions import action_events
@@ -20,7 +21,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.ids import derive_id
-from swarmpy.model.labels import dependencies
+from swarmpy.model.labels import dependencies, routes
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Release, Snapshot, SnapshotScope, VolumeRestore, VolumeSnapshot
 from swarmpy.plan.access.admission import admit_step
@@ -30,6 +31,7 @@ from swarmpy.plan.problem_types import DAY, Facts
 from swarmpy.plan.releases import history
 from swarmpy.plan.releases.data import changes_since, way_back
 from swarmpy.plan.restore import restore as restore_state
+from swarmpy.plan.settings.specs import with_routes
 from swarmpy.ports.audit import current_caller
 from swarmpy.sim.fakes.snapshots.restic import SimRestic
 from swarmpy.streams.kept_data import Kept
@@ -345,6 +347,23 @@ def test_a_job_that_keeps_trying_does_not_run_on_the_restored_data(shop):
         ]
         assert (await shop.ended()).state == "succeeded"
         assert (await shop.state()).service_named("shop_migrate") is None
+
+    shop.after_two_releases(scenario)
+
+
+def test_a_service_that_differs_only_in_a_setting_is_no_later_job(shop):
+    async def scenario():
+        shop.is_watching = False
+        await shop.submit("shop_db", 3, "web:3")
+        await shop.ended()
+        front = (await shop.state()).service_named("shop_front")
+        spec = with_routes(front.spec, routes.parse("shop.test,port=80,tls=off"))
+        command = c.UpdateService(service=front.id, version=front.version, spec=spec)
+        await shop.call(lambda context: ServicesApi(context)._submit_spec(command))
+        await shop.ended()
+        await shop.roll_back(to=2)
+        assert (await shop.ended()).state == "succeeded"
+        assert [route.host for route in (await shop.state()).services[front.id].view.routes] == ["shop.test"]
 
     shop.after_two_releases(scenario)
 

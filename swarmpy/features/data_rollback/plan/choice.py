@@ -8,10 +8,10 @@ from itertools import pairwise
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy import Step
-from swarmpy.features.stacks.plan.releases import rollback
+from swarmpy.features.stacks.plan.releases import rollback, run_once
 from swarmpy.model.commands import RemoveService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.objects import Release, Snapshot, VolumeRestore
+from swarmpy.model.objects import Release, ReleaseSpec, Service, Snapshot, VolumeRestore
 from swarmpy.model.snapshots import Manifest, ResticSnapshot
 from swarmpy.model.specs import service_view
 from swarmpy.plan.admission.release_data import MAX_LEAD
@@ -206,9 +206,17 @@ def with_stopped_jobs(state: ClusterState, target: Release, steps: Sequence[Step
     kept = history.specs_of(state, target)
     for step in steps:
         job = state.service_named(step.name) if (step.kind, step.action) == ("service", "keep") else None
-        is_later = job and (job.name not in kept or specs.of_service(state, job).id != kept[job.name].id)
+        is_later = job and _is_later_job(state, target, job, kept.get(job.name))
         if job and is_later and any(slot.live for slot in service_slots(state, job)):
             note = "it has not finished, and would run on the restored data"
             yield Step("service", job.name, "remove", job.id, RemoveService(service=job.id), notes=(note,))
         else:
             yield dataclasses.replace(step, ignores_dependencies=True)
+
+
+def _is_later_job(state: ClusterState, target: Release, service: Service, kept: ReleaseSpec | None) -> bool:
+    """Judge a service that the rollback leaves as it is. A server may differ from `kept` by its settings."""
+    if kept is None:
+        return True
+    is_job = run_once.runs_once(state, target, service_view(specs.text_of(kept)))
+    return is_job and specs.of_service(state, service).id != kept.id
