@@ -137,6 +137,13 @@ async def test_a_rollback_to_before_the_route_keeps_it_and_reopens_no_port(rig, 
     assert (view.task_template.container.image, view.ports, label(rig)) == ("app:1", (), f"a.test,{LOCAL}")
 
 
+@pytest.mark.parametrize("port", [80, 443])
+async def test_no_grant_is_advised_for_a_port_of_the_routes(run, port):
+    output = await run("--route", "web=a.test", text=PLAIN.replace("8080", str(port)))
+    assert f"port {port} is not published, as the routes answer there" in output
+    assert "grant add" not in output
+
+
 async def test_a_route_keeps_the_port_from_its_file_in_a_rollback_to_before_it(rig, run):
     await run(text=PLAIN.replace("ports: ['8080:80']", "expose: [80]"))
     await run("--route", "web=a.test", text=PLAIN.replace("app:1", "app:2"))

@@ -56,12 +56,14 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
                 harm = ""
             if closes_all and not harm:
                 harm = "open the stack beside the route that --route gave it"
-            if port.published_port in taken and port.protocol.lower() in ("", "tcp"):
+            is_left_out = bool(harm) and not is_approved(owner, view.name, port)
+            is_taken = port.published_port in taken and port.protocol.lower() in ("", "tcp")
+            if is_taken and (is_left_out or stack.exact_files):  # otherwise admission refuses the file
                 del spec["EndpointSpec"]["Ports"][index]
                 warnings.append(
                     f"port {port.published_port} is not published, as the routes answer there now"
                 )
-            elif harm and not is_approved(owner, view.name, port):
+            elif is_left_out:
                 del spec["EndpointSpec"]["Ports"][index]
                 warnings.append(
                     f"port {port.published_port or port.target_port} is not published, as it would {harm}. "
@@ -75,8 +77,8 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
 
 
 def _ports_of_routes(state: ClusterState, stack: Stack) -> tuple[int, ...]:
-    """Return the ports that a rollback must leave to the routes. A file that has one is refused instead."""
-    if not stack.exact_files or not any(service_view(text).routes for text, _ in stack.services):
+    """Return the ports on which the stack's routes answer, and which no grant can open."""
+    if not any(service_view(text).routes for text, _ in stack.services):
         return ()
     settings = cluster_settings(state)
     return settings.http_port, settings.https_port
