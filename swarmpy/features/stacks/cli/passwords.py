@@ -1,20 +1,8 @@
-"""`swarmpy service confirm-password`, which joins the group `swarmpy service`."""
+"""`swarmpy service confirm-password`."""
 
-from swarmpy.cli.parser.definitions import Command, ParsedArgs
-lazy from swarmpy.cli.format.output import echo, warn
-lazy from swarmpy.client.api import Client, path_segment
-
-COMMANDS = (
-    Command(
-        "confirm-password",
-        "Confirm that a database itself has been given its changed password",
-        f"{__name__}:confirm",
-        args="SERVICE",
-        count=(1, 1),
-        completes="service",
-        examples={"End the risk after ALTER USER": "swarmpy service confirm-password shop_db"},
-    ),
-)
+from swarmpy.cli.format.output import echo, warn
+from swarmpy.cli.parser.definitions import ParsedArgs
+from swarmpy.client.api import Client, path_segment
 
 
 def confirm(parsed: ParsedArgs) -> int:

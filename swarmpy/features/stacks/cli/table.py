@@ -186,3 +186,16 @@ GROUP = CommandGroup(
         ),
     ),
 )
+
+COMMANDS = (
+    Command(
+        "confirm-password",
+        "Confirm that a database itself has been given its changed password",
+        "swarmpy.features.stacks.cli.passwords:confirm",
+        args="SERVICE",
+        count=(1, 1),
+        completes="service",
+        examples={"End the risk after ALTER USER": "swarmpy service confirm-password shop_db"},
+    ),
+)
+"""These join the group `swarmpy service`."""
