@@ -505,15 +505,21 @@ class Owner:
         for shop in self.shops:
             for service, names in VOLUMES.items():
                 if f"{shop.name}_{names[0]}" in homeless:
-                    advice = await run(OWNER, f"swarmpy explain {shop.name}_{service}")
-                    found = _RESTORE.search(advice.text)
-                    if not found or (await run(OWNER, found[0])).code:
-                        self._violate(
-                            "way-back", f"the advice for a lost volume does not work: {advice.text}"
-                        )
+                    await self._restore_as_advised(f"{shop.name}_{service}")
         await run(OWNER, f"swarmpy node rm {machine.name}")
         await self._cluster.settle()
         self._check(f"the loss of {machine.name}", promised, start, succeeded=True)
+
+    async def _restore_as_advised(self, service: str) -> None:
+        """Restore a lost node's volumes. If all other nodes have old copies, an error names further flags."""
+        run = self._cluster.run_cli
+        output = await run(OWNER, f"swarmpy explain {service}")
+        if found := _RESTORE.search(output.text):
+            output = await run(OWNER, found[0])
+            if flags := re.search(r"replace it with (--node \w+ --overwrite)", output.text):
+                output = await run(OWNER, f"{found[0]} {flags[1]}")
+        if not found or output.code:
+            self._violate("way-back", f"the advice for a lost volume does not work: {output.text}")
 
     async def _skip_time(self, _shop: Shop) -> None:
         """Let hours pass while the daemons are stopped. A leader's cluster time would not follow a step."""
