@@ -122,6 +122,9 @@ class LastPass(mirror.Mirror):
             ours, theirs = (_libc.mmap(None, size, mmap.PROT_READ, flags, one, 0) for one in (origin, copy))
             if _MAP_FAILED not in (ours, theirs):
                 self._mappings[first.st_ino, second.st_ino] = ours, theirs, size
+                for offset in range(0, size - mirror.BLOCK_BYTES, mirror.BLOCK_BYTES):
+                    # In a virtual machine, the first access to a page that was read from disk is slow.
+                    _libc.memcmp(ours + offset, theirs + offset, mirror.BLOCK_BYTES)
 
     @override
     def _skip_equal(self, inode: int, copy: int, offset: int, end: int) -> int:
