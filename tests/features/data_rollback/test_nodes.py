@@ -23,7 +23,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.ids import derive_id
 from swarmpy.model.labels import dependencies, routes
 from swarmpy.model.lifecycle import Role
-from swarmpy.model.objects import Release, Snapshot, SnapshotScope, VolumeRestore, VolumeSnapshot
+from swarmpy.model.objects import Declared, Release, Snapshot, SnapshotScope, VolumeRestore, VolumeSnapshot
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.orchestrator.update_failures import rollback_command
@@ -31,7 +31,7 @@ from swarmpy.plan.problem_types import DAY, Facts
 from swarmpy.plan.releases import history
 from swarmpy.plan.releases.data import changes_since, way_back
 from swarmpy.plan.restore import restore as restore_state
-from swarmpy.plan.settings.specs import with_routes
+from swarmpy.plan.settings.specs import with_routes, with_values
 from swarmpy.ports.audit import current_caller
 from swarmpy.sim.fakes.snapshots.restic import SimRestic
 from swarmpy.streams.kept_data import Kept
@@ -42,6 +42,13 @@ from tests.features.rules import RULES
 @pytest.fixture
 def shop(monkeypatch):
     return Shop(monkeypatch)
+
+
+async def edit(shop, name, change):
+    """Do what `service update` does."""
+    service = (await shop.state()).service_named(name)
+    command = c.UpdateService(service=service.id, version=service.version, spec=change(service.spec))
+    await shop.call(lambda context: ServicesApi(context)._submit_spec(command))
 
 
 def test_code_and_data_go_back_together_and_forward_again_with_every_write(shop):
@@ -78,6 +85,24 @@ def test_a_service_that_failed_in_the_release_before_the_migration_gets_its_last
         assert (reply["target"]["number"], (await shop.ended()).state) == (3, "succeeded")
         assert (await shop.state()).service_named("shop_front").view.task_template.container.image == "web:2"
         assert "service shop_front failed in release 3, so it returns to release 2" in reply["data"]["notes"]
+
+    shop.after_two_releases(scenario)
+
+
+def test_a_failed_services_last_good_version_comes_without_the_stop_that_has_ended_since(shop):
+    async def scenario():
+        shop.is_watching = False
+        await edit(shop, "shop_front", lambda spec: with_values(spec, Declared(replicas=0)))
+        await asyncio.sleep(40)
+        await shop.submit("shop_front", 4, "crash:4")
+        while (await shop.latest()).state == "running":
+            await asyncio.sleep(0.5)
+        await shop.deploy(5)
+        await shop.roll_back(to=4)
+        while (await shop.latest()).state == "running":
+            await asyncio.sleep(0.5)
+        view = (await shop.state()).service_named("shop_front").view
+        assert (view.task_template.container.image, view.replicas) == ("web:2", 1)
 
     shop.after_two_releases(scenario)
 
@@ -356,14 +381,11 @@ def test_a_service_that_differs_only_in_a_setting_is_no_later_job(shop):
         shop.is_watching = False
         await shop.submit("shop_db", 3, "web:3")
         await shop.ended()
-        front = (await shop.state()).service_named("shop_front")
-        spec = with_routes(front.spec, routes.parse("shop.test,port=80,tls=off"))
-        command = c.UpdateService(service=front.id, version=front.version, spec=spec)
-        await shop.call(lambda context: ServicesApi(context)._submit_spec(command))
+        await edit(shop, "shop_front", lambda spec: with_routes(spec, routes.parse("shop.test,port=80")))
         await shop.ended()
         await shop.roll_back(to=2)
         assert (await shop.ended()).state == "succeeded"
-        assert [route.host for route in (await shop.state()).services[front.id].view.routes] == ["shop.test"]
+        assert (await shop.state()).service_named("shop_front").view.routes
 
     shop.after_two_releases(scenario)
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy import Step
 from swarmpy.features.stacks.plan.releases import rollback, run_once
+from swarmpy.features.stacks.plan.settings.stored import of_release
 from swarmpy.model.commands import RemoveService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.objects import Release, ReleaseSpec, Service, Snapshot, VolumeRestore
@@ -100,6 +101,8 @@ def without_failures(state: ClusterState, target: Release) -> tuple[Release, lis
     """
     kept = history.specs_of(state, target)
     ids, notes = set(target.specs), []
+    settings = of_release(state, target)
+    declared = dict(settings.declared)
     for name in sorted(kept.keys() & set(target.failed)):
         versions = reversed(history.versions_of(state, target.stack, name))
         good = (
@@ -109,10 +112,13 @@ def without_failures(state: ClusterState, target: Release) -> tuple[Release, lis
         if spec.id != kept[name].id and not data.is_unscheduled_job(service_view(specs.text_of(spec))):
             ids.remove(kept[name].id)
             ids.add(spec.id)
+            declared.pop(name, None)  # the spec includes the settings of its own release
+            if values := of_release(state, release).declared.get(name):
+                declared[name] = values
             notes.append(
                 f"service {name} failed in release {target.number}, so it returns to release {release.number}"
             )
-    return replace(target, specs=tuple(sorted(ids))), notes
+    return replace(target, specs=tuple(sorted(ids)), settings=replace(settings, declared=declared)), notes
 
 
 def preceding(manifests: Sequence[ResticSnapshot], release: Release) -> list[ResticSnapshot]:
