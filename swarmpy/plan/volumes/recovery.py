@@ -10,7 +10,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.mounts import is_local, node_name
-from swarmpy.plan.volumes.saved import last_good, volume_entries
+from swarmpy.plan.volumes.saved import last_good, restore_command, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_SOURCES = 4
@@ -65,11 +65,15 @@ def describe_sources(state: ClusterState, lost: Volume) -> str:
 def _snapshot(state: ClusterState, lost: Volume) -> Iterator[Source]:
     if state.cluster is None or (settings := state.cluster.snapshots) is None:
         return
-    command = f"swarmpy snapshot restore --from {node_name(state, lost.node_id)} {lost.name}"
+    may_replace = any(_copies(state, lost)) and not replicas.active(state, lost.name)
+    command = restore_command(state, (lost.name, lost.node_id), "", overwrite=may_replace)
+    note = " (it replaces an old copy only if no other node can take it)" if may_replace else ""
     if entry := last_good(state, volume_entries(state), lost):
-        yield Source("the snapshot", command, entry.taken_at, is_of_lost_node=entry.node_id == lost.node_id)
+        yield Source(
+            f"the snapshot{note}", command, entry.taken_at, is_of_lost_node=entry.node_id == lost.node_id
+        )
     elif lost.restored_by and not any(fnmatchcase(lost.name, pattern) for pattern in settings.exclude):
-        yield Source("the snapshot that it was restored from", command, 0, is_exact=False)
+        yield Source(f"the snapshot that it was restored from{note}", command, 0, is_exact=False)
 
 
 def _copies(state: ClusterState, lost: Volume) -> Iterator[Source]:

@@ -85,13 +85,16 @@ def _request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Cha
 def _choose(state: ClusterState, targets: restore_planner.Targets, group: list[Volume]) -> str:
     """Return the ID of the node to restore a group of volumes on, or raise FailedPrecondition.
 
-    In a small cluster, the only node that is left may have an old copy. The error then suggests --overwrite.
+    In a small cluster, the only node that is left may have an old copy. Only --overwrite replaces it.
     """
     try:
         return targets.choose(group)
     except FailedPrecondition as error:
         usable = (node for node in state.nodes if is_reachable(node) and is_active(node))
         for node in (node for node in usable if not targets.obstacle(group, node, overwrite=True)):
+            copies = filter(None, (state.volume_on(item.name, node.id) for item in group))
+            if restore_of(group[0]).overwrite and not any(copy.users for copy in copies):
+                return node.id
             raise FailedPrecondition(
                 f"{error.message}, or export the copy on node {node.hostname} if you need it, and replace it "
                 f"with --node {node.hostname} --overwrite"
