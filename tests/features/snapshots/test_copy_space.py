@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from tempfile import TemporaryFile
 
 import pytest
 
@@ -14,6 +15,7 @@ from swarmpy.features.disks.adapter.resources import ProcResources
 from swarmpy.features.disks.agent.monitor import DiskMonitor
 from swarmpy.features.disks.port import DiskPorts
 from swarmpy.features.snapshots.adapter.live_volumes.engine import EngineLiveVolumes
+from swarmpy.model.streams.snapshots import CopyRecord
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.ports import VolumeError
 from tests.features.snapshots.small_disk import small_disk
@@ -106,3 +108,26 @@ async def test_a_copy_in_use_gives_way_to_the_application(disk):
         await snapshot()
     assert not await disk.live.has_copy(volume)
     grow(volume, 240)
+
+
+async def test_a_held_copy_outlasts_its_own_upload_but_not_a_disk_that_the_application_fills(disk):
+    host = ProcResources(disk.root)
+    host.locate({"DockerRootDir": str(disk.root)})
+    volume = await disk.copied("db", 200)
+    await disk.live.write_record(volume, CopyRecord(number=1, state="complete"))
+
+    async def upload():
+        async with disk.live.uploading(volume):
+            with TemporaryFile(dir=disk.root) as packs:
+                packs.write(b"x" * 280 * MIB)
+                await host.free_copies(80)
+                await asyncio.Event().wait()
+
+    with pytest.raises(VolumeError, match="short of space during the upload"):
+        await upload()
+    grow(volume, 230)
+    await host.free_copies(80)
+    assert await disk.live.has_copy(volume)
+    grow(volume, 50)
+    await host.free_copies(80)
+    assert (await disk.live.has_copy(volume), await disk.live.read_record(volume)) == (False, None)

@@ -162,7 +162,7 @@ class SnapshotStreams:
             yield volumes
 
     async def _store_copies(self, channel: Channel, receive: Receive, params: ss.SaveParams) -> ss.SaveReply:
-        """Store held copies. This takes no lock, so that nothing waits for a slow repository."""
+        """Store held copies. No other request waits for this, since the repository may be slow."""
         failed: dict[str, str] = {}
         async with self._found(params.volumes, failed) as volumes:
             outcomes = await _Save(self._live, self._restic, params, channel, receive, {}).store(volumes)
@@ -331,7 +331,11 @@ class _Save:
         for volume in volumes:
             self._methods[volume.name] = ss.FREEZE
             is_intact = partial(holds.is_intact, self._live, volume, self._params.from_copy)
-            outcome = await self._upload(volume) if await is_intact() else None
+            try:
+                async with self._live.uploading(volume):
+                    outcome = await self._upload(volume) if await is_intact() else None
+            except VolumeError as error:
+                outcome = ss.Outcome(name=volume.name, method=ss.FREEZE, error=str(error))
             if outcome is None or not await is_intact():
                 outcome = ss.Outcome(name=volume.name, error=holds.GONE, gone=True)
             outcomes.append(outcome)

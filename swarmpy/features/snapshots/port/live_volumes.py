@@ -125,6 +125,11 @@ class LiveVolumes(Protocol):
         If the disk is about to fill, the block is cancelled, the copies without a record go, and this raises.
         """
 
+    def uploading(self, volume: LocalVolume) -> AbstractAsyncContextManager[None]:
+        """Keep a held copy during the block. If the disk is about to fill, the block is cancelled, and this
+        raises. Otherwise the upload's own files could displace the copy.
+        """
+
     async def update_copy(self, volume: LocalVolume, progress: Callable[[int], None]) -> None:
         """Bring the volume's copy close to the volume, reporting the bytes done. It goes with the volume."""
 

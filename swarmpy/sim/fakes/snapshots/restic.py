@@ -4,7 +4,7 @@ import asyncio
 import copy
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from itertools import count
 from typing import Any
@@ -205,6 +205,10 @@ class SimLiveVolumes:
     async def reserving(self, _volumes: Sequence[LocalVolume]) -> AsyncIterator[None]:
         """Do nothing: copies take no space."""
         yield
+
+    def uploading(self, volume: LocalVolume) -> AbstractAsyncContextManager[None]:
+        """Do nothing, as above."""
+        return self.reserving([volume])
 
     async def update_copy(self, volume: LocalVolume, _progress: Callable[[int], None] | None = None) -> None:
         """See `LiveVolumes.update_copy`. An interrupted pass leaves half of the content."""

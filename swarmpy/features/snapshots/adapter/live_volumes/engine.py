@@ -45,6 +45,8 @@ logger = logging.getLogger(__name__)
 SERVICE_LABEL = "com.docker.swarm.service.id"
 EXEC_POLL_INTERVAL = 0.2
 ROOM_POLL_INTERVAL = 0.1
+UPLOAD_RESERVE = 8
+"""The percentage of the disk that the upload of a held copy leaves free. At 5%, the copy is removed."""
 SAVE_TIMEOUT = 3.0
 """Seconds in which an interrupted pass stores how far it has got."""
 MAX_OUTPUT_BYTES = 300
@@ -284,10 +286,7 @@ class EngineLiveVolumes:
     async def reserving(self, volumes: Sequence[LocalVolume]) -> AsyncIterator[None]:
         """Lock the copies, and watch the disk."""
         with ExitStack() as stack:
-            for volume in volumes:
-                with volume_errors(f"lock the copy of volume {volume.name}"):
-                    descriptor = stack.enter_context(copies.lock_file(self._copy(volume)))
-                    await asyncio.to_thread(fcntl.flock, descriptor, fcntl.LOCK_SH)
+            await self._lock(stack, volumes)
             try:
                 async with asyncio.timeout(None) as block:
                     stack.callback(asyncio.create_task(self._watch_room(volumes, block)).cancel)
@@ -299,6 +298,42 @@ class EngineLiveVolumes:
                     if await self.read_record(volume) is None:
                         await self.remove_copy(volume)
                 raise _copy_error("the disk ran short of space") from None
+
+    async def _lock(self, stack: ExitStack, volumes: Sequence[LocalVolume]) -> None:
+        for volume in volumes:
+            with volume_errors(f"lock the copy of volume {volume.name}"):
+                descriptor = stack.enter_context(copies.lock_file(self._copy(volume)))
+                await asyncio.to_thread(fcntl.flock, descriptor, fcntl.LOCK_SH)
+
+    @asynccontextmanager
+    async def uploading(self, volume: LocalVolume) -> AsyncIterator[None]:
+        """Lock the copy, and end the block before the disk counts as full, or at half of its free space."""
+
+        async def watch() -> None:
+            with suppress(OSError):  # the volume was removed
+                reserve = min(first.total * UPLOAD_RESERVE // 100, first.free // 2)
+                free = first.free
+                while free >= reserve:
+                    await asyncio.sleep(ROOM_POLL_INTERVAL)
+                    free = (await asyncio.to_thread(shutil.disk_usage, directory)).free
+                block.reschedule(0)
+
+        directory = self._copy(volume).parent
+        with volume_errors("measure the disk"):
+            first = await asyncio.to_thread(shutil.disk_usage, directory)
+        with ExitStack() as stack:
+            await self._lock(stack, [volume])
+            try:
+                async with asyncio.timeout(None) as block:
+                    stack.callback(asyncio.create_task(watch()).cancel)
+                    yield
+            except TimeoutError:
+                if not block.expired():
+                    raise
+                raise VolumeError(
+                    "its node's disk ran short of space during the upload: free some, add a node, or "
+                    "configure a repository"
+                ) from None
 
     async def _watch_room(self, volumes: Sequence[LocalVolume], block: asyncio.Timeout) -> None:
         """End the block once a copy of one of the volumes leaves too little of its disk."""
