@@ -184,8 +184,11 @@ def is_undone(state: ClusterState, job: Service) -> bool:
     rollbacks = [item for item in releases if item.data and item.data.phase == "done"]
     if not rollbacks or rollbacks[-1].created_at < job.last_execution:
         return _was_restored(state, job, job.last_execution)
-    restored = (item.specs for item in releases if item.number == rollbacks[-1].restores)
-    is_rolled_back = specs.of_service(state, job).id not in next(restored, ())
+    by_number = {item.number: item for item in releases}
+    restored = by_number.get(rollbacks[-1].restores)
+    while restored is not None and restored in rollbacks and job.name not in restored.changed:
+        restored = by_number.get(restored.restores)  # a rollback also records the jobs that it did not run
+    is_rolled_back = restored is None or specs.of_service(state, job).id not in restored.specs
     return is_rolled_back or _was_restored(state, job, rollbacks[-1].created_at)
 
 

@@ -455,6 +455,9 @@ def test_a_job_whose_work_was_rolled_back_runs_again_when_it_is_deployed_again(s
         await shop.roll_back(to=3)
         await shop.ended()
         assert await redeployment() == [("keep",)]
+        await shop.roll_back(to=4)  # the first rollback, which had left the job as it was
+        await shop.ended()
+        assert (await redeployment())[0][0] == "update"
 
     shop.after_two_releases(scenario)
 
