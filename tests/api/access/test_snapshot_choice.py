@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.snapshots.api.volume_field import SNAPSHOT
 from swarmpy.features.snapshots.plan.owners import Owners, stack_of_entry
-from swarmpy.model.objects import ImageVolume, Release, Snapshot, VolumeSnapshot, VolumeUser
+from swarmpy.model.objects import ImageVolume, Release, Snapshot, SnapshotScope, VolumeSnapshot, VolumeUser
 from swarmpy.model.snapshots import SavedVolume
 from swarmpy.plan.access.view import View
 from swarmpy.plan.volumes.mounts import new_volume
@@ -87,6 +87,19 @@ async def test_a_stack_is_offered_what_each_snapshot_stored_and_still_has(histor
         [{"shop_uploads": "two"}],
         [{"shop_data": "three"}, {"shop_uploads": "three"}],
     ]
+
+
+async def test_the_snapshot_of_a_deployment_that_broke_off_is_offered_no_rollback(history):
+    team = history.team
+    keys = tuple((name, history.node.id) for name in history.content)
+    scope = SnapshotScope(reason="release", stack="shop", release=2, volumes=keys)
+    await history.take(scope)
+    await history.take(scope)
+    release = Release(id="second", stack="shop", number=2, changed=("shop_db",), created_at=team.state.at)
+    history.change(Put(release))
+    _, reply = await team.admin.call("GET", "/swarmpy/v1/stacks/shop/snapshots")
+    kinds = [{text.split()[2] for text in item["commands"]} for item in reply["snapshots"]]
+    assert kinds == [{"restore"}, {"rollback"}]
 
 
 def forget_stacks(history):

@@ -54,11 +54,14 @@ class StackWays:
         own = (one for one in self._state.services if one.name in self._services)
         first = min((service.created_at for service in own), default=0)
         found = {}
-        for run in (one for one in runs if not one.verify and not 0 < one.started_at < first):
+        listed = [one for one in runs if not one.verify and not 0 < one.started_at < first]
+        attempts = [one for one in listed if one.precedes_release and one.id in manifests]
+        for run in listed:
             manifest = manifests.get(run.id)
             due = self._due(run)
             stored = dict(self._stored(run, manifest, due)) if manifest else {}
-            if rollback := self._rollback(run, {self._present(key) for key in stored}, due):
+            rollback = self._rollback(run, {self._present(key) for key in stored}, due)
+            if rollback and not self._is_superseded(run, attempts):
                 found[run.id] = [rollback]
             elif stored or due:
                 allowed = (key for key, is_allowed in stored.items() if is_allowed)
@@ -107,6 +110,14 @@ class StackWays:
             is_whole = not coverage.why_not_undoable(state, self._stack, stored, release.created_at)
         is_allowed = all(self._access.may_roll_back(self._stack, name) for name, _ in stored)
         return data.undo_command(state, release) if is_whole and is_allowed else ""
+
+    def _is_superseded(self, run: Snapshot, attempts: list[Snapshot]) -> bool:
+        """Return whether the run's deployment broke off, so that a rollback gets the next one's snapshot."""
+        release = self._following(run)
+        if release is None:
+            return False
+        later = (one for one in attempts if run.started_at < one.started_at <= release.created_at)
+        return any(self._following(one) is release for one in later)
 
     def _following(self, run: Snapshot) -> Release | None:
         """Return the stack's release that the run precedes."""
