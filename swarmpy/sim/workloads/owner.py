@@ -511,13 +511,11 @@ class Owner:
         self._check(f"the loss of {machine.name}", promised, start, succeeded=True)
 
     async def _restore_as_advised(self, service: str) -> None:
-        """Restore a lost node's volumes. If all other nodes have old copies, an error names further flags."""
+        """Restore a lost node's volumes with the command that `explain` prints."""
         run = self._cluster.run_cli
         output = await run(OWNER, f"swarmpy explain {service}")
         if found := _RESTORE.search(output.text):
             output = await run(OWNER, found[0])
-            if flags := re.search(r"replace it with (--node \w+ --overwrite)", output.text):
-                output = await run(OWNER, f"{found[0]} {flags[1]}")
         if not found or output.code:
             self._violate("way-back", f"the advice for a lost volume does not work: {output.text}")
 
