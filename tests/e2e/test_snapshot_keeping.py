@@ -154,13 +154,13 @@ def test_a_snapshot_that_the_threshold_refuses_gets_room_and_is_repeated():
     with new_lab("threshold", workers=0) as cluster:
         move_to_small_disk(cluster, "m1", DISK)
         start(cluster, "db", "m1", "--snapshot-command=true")
-        for _ in range(3):
-            fill(cluster, "db", 6)
+        for _ in range(5):
+            fill(cluster, "db", 2)
             snapshot(cluster)
-        occupy(cluster, 82)
-        digest = fill(cluster, "db", 6)
-        assert not snapshot(cluster, check=False)
+        occupy(cluster, 84)
+        digest = fill(cluster, "db", 2)
         try:
+            assert not snapshot(cluster, check=False)
             wait_until(lambda: "db ok" in health(), 120, "the snapshot is repeated")
         finally:
             print(*(line for line in log(cluster, "m1").splitlines() if "snapshot" in line), sep="\n")
