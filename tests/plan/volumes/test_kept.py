@@ -5,6 +5,7 @@ from contextlib import suppress
 import pytest
 
 from swarmpy.model import commands as c
+from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import ROUTES_LABEL, checkpoints
 from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
@@ -155,3 +156,31 @@ def test_node_cannot_report_any_volume_or_path(name, path):
     cluster.deploy(cache())
     report(cluster, name, path)
     assert sources(cluster) == []
+
+
+@pytest.mark.parametrize("stopped", [False, True])
+@pytest.mark.parametrize(
+    "extra", [START_FIRST, {"replicas": 2}, {"replicas": 2, "Labels": {LABEL: "shared"}}]
+)
+def test_second_task_is_refused_if_the_volume_has_data(extra, stopped):
+    cluster = SharingHarness()
+    cluster.deploy(spec("db", 1))
+    report(cluster)
+    if stopped:
+        cluster.deploy(spec("db", 0))
+    with pytest.raises(FailedPrecondition, match=f"would start without the data in /data.* volume {NAME}"):
+        cluster.deploy(spec("db", **{"replicas": 1} | extra))
+
+
+@pytest.mark.parametrize("reason", ["empty", "tmpfs", "affinity", "rollback"])
+def test_second_task_is_admitted_if_the_data_is_dispensable(reason):
+    cluster = SharingHarness()
+    cluster.deploy(spec("db", 1))
+    report(cluster, empty=reason == "empty")
+    text = {
+        "tmpfs": stateful(replicas=2, mounts=[{"Type": "tmpfs", "Target": "/data"}]),
+        "affinity": spec("db", 2, Labels={LABEL: "none"}),
+    }.get(reason, spec("db", 2))
+    cluster.deploy(text, stack_rollback=reason == "rollback")
+    cluster.deploy(text)
+    assert len(cluster.where()) == 2

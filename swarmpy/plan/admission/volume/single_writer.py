@@ -1,6 +1,7 @@
-"""Updates that give a second replica to a service with a single-writer volume.
+"""Updates that give a second task to a service whose data belongs to one.
 
-On another node, that replica would serve clients from an empty volume of the same name.
+On another node, a second replica would serve clients from an empty volume of the same name. A volume that
+only the image declares would be new for every task, on any node.
 """
 
 from collections.abc import Iterator
@@ -9,9 +10,10 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.objects import Service
 from swarmpy.plan.orchestrator.slots import new_task
+from swarmpy.plan.volume_lifecycle.image_volumes import kept_paths
 from swarmpy.plan.volume_lifecycle.inference import stays_at_one
-from swarmpy.plan.volumes import affinity
-from swarmpy.plan.volumes.mounts import task_volumes
+from swarmpy.plan.volumes import affinity, data, kept
+from swarmpy.plan.volumes.mounts import task_volumes, volume_mounts
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
@@ -24,6 +26,23 @@ def check(state: ClusterState, old: Service, new: Service) -> None:
             "one directory together, as for uploads, set --volume-affinity shared (the label "
             "io.swarmpy.volume-affinity), which runs them on one node"
         )
+    if affinity.is_automatic(state, new) and kept.applies_to(state, old) and not kept.runs_one_task(new):
+        _check_image_volumes(state, old, new)
+
+
+def _check_image_volumes(state: ClusterState, old: Service, new: Service) -> None:
+    if old.name not in kept.kept_by_service(state):
+        return
+    before, after = (new_task(state.at, state, item, 1, origin="volume") for item in (old, new))
+    lost = kept_paths(before) - kept.mounted_paths(after.template)
+    for mount in volume_mounts(before.template):
+        if mount.target in lost and not data.is_scratch_volume(state, before, mount.target):
+            raise FailedPrecondition(
+                f"service {new.name} cannot have start-first, canaries or several replicas, because its "
+                f"tasks would start without the data in {mount.target}, where only its image declares a "
+                f"volume: copy volume {mount.source} to a named one with 'swarmpy volume export' and "
+                "'import', and mount that there; or mount a tmpfs if the data is disposable"
+            )
 
 
 def scaling_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:

@@ -19,7 +19,7 @@ from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.access.roles import restricted
-from swarmpy.plan.admission.volume import departures
+from swarmpy.plan.admission.volume import departures, single_writer
 from swarmpy.plan.admission.volume.shared import obsolete_warnings
 from swarmpy.plan.admission.volume.warnings import definition_conflicts
 from swarmpy.plan.allocator.attachments import PREDEFINED
@@ -168,6 +168,8 @@ def _create(draft: Draft, spec: dict[str, Any], auth: str, replaced: Service | N
     new = draft.state.services[command.id]
     try:
         departures.check(draft.state, replaced, new)
+        if not mode_of(new).per_node and not new.view.is_job:
+            single_writer.check(draft.state, replaced, new)
     except ClusterError as error:
         raise StackError("service", name, error) from None
     draft.amend(differences=tuple(differences(old.view, new.view)))
