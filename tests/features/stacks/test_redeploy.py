@@ -18,6 +18,7 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.state.changes import Put
 from tests.features.stacks.harness import StackHarness, file, network, service
 
+MAY_RENAME = {"io.swarmpy.leave-volume": "data-a,data-b,data-c"}
 VOLUME = {"Type": "volume", "Source": "data", "Target": "/data"}
 OTHER = {NAMESPACE_LABEL: "other"}
 
@@ -50,7 +51,7 @@ def generate(rng):
                 networks=some(networks),
                 mounts=some([VOLUME | {"Source": f"data-{name}"}], 0.5),
                 container=container | {"Env": some(["A=1"])},
-                labels={"io.swarmpy.depends-on": ",".join(needs)} if needs else {},
+                labels=MAY_RENAME | ({"io.swarmpy.depends-on": ",".join(needs)} if needs else {}),
                 EndpointSpec=ports(*some([number])),
                 UpdateConfig={"FailureAction": rng.choice(["pause", "pause", "rollback"])},
             )

@@ -152,3 +152,40 @@ def test_stack_is_refused_even_if_it_recreates_the_service(replicas):
 def test_label_needs_names(cluster):
     with pytest.raises(InvalidArgument, match="name the volumes"):
         cluster.deploy(db(at_data("new"), leave="old,"))
+
+
+def database(name: str, volume: str, image: str = "postgres:17", target: str = "/data", **options) -> str:
+    return worker(name=name, image=image, mounts=[at_data(volume) | {"Target": target}], **options)
+
+
+def plan_after_db(*texts: str, **options) -> list[stacks.Step]:
+    cluster = SharingHarness()
+    cluster.deploy_stack(database("shop_db", "old", "postgres:16"))
+    stack = stacks.Stack("shop", services=tuple((text, "") for text in texts), **options)
+    return stacks.plan(cluster.now, cluster.state, stack, "seed", admit=ADMIT_STEP)
+
+
+@pytest.mark.parametrize("prune", [True, False])
+def test_renaming_both_the_service_and_its_volume_is_refused(prune):
+    message = "shop_db has its data at /data in volume old, and its successor shop_pg would get volume new"
+    with pytest.raises(stacks.StackError, match=message):
+        plan_after_db(database("shop_pg", "new"), prune=prune)
+
+
+@pytest.mark.parametrize(
+    "texts",
+    [
+        [database("shop_pg", "new", labels={LEAVE_LABEL: "old"})],
+        [database("shop_pg", "new", image="mysql")],
+        [database("shop_pg", "new", target="/other")],
+        [database("shop_second", "new"), database("shop_pg", "old")],
+        [database("shop_second", "new"), database("shop_db", "old")],
+    ],
+    ids=["confirmed", "other image", "other path", "taken over", "added"],
+)
+def test_other_new_service_may_start_on_a_new_volume(texts):
+    assert plan_after_db(*texts, prune=True)
+
+
+def test_rollback_may_undo_a_rename():
+    assert plan_after_db(database("shop_pg", "new"), exact_files=True)

@@ -2,12 +2,13 @@
 
 import posixpath
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from swarmpy.model import project_mounts
 from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.images import repository_of
 from swarmpy.model.labels.volumes import LEAVE_LABEL, NONE, parse_leave
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
@@ -57,21 +58,53 @@ def check(
     """Reject such a change unless a label of either spec, or among `requested`, names the volume. Raises
     FailedPrecondition.
     """
-    confirmed = set[str]().union(
-        *map(confirmed_by, (old.requested.view.labels, new.view.labels, requested or {}))
-    )
+    found = _unconfirmed(state, old, new, requested or {})
+    if found and not _undoes_failure(state, old, new, {item.path for item in found}):
+        raise _error(old, new, found)
+
+
+def check_renamed(state: ClusterState, old: Service, new: Service, created: Sequence[Service]) -> None:
+    """Apply `check` to a new service that has the image and a mount's path of one that its stack has lost.
+
+    `created` has all new services, of which another may take the volume over. Raises FailedPrecondition.
+    """
+    if not _is_alike(old, new):
+        return
+    paths = set(map(_path, new.view.task_template.container.mounts))
+    heirs = (item for item in created if _is_alike(old, item))
+    taken = {mount.source for item in heirs for mount in item.view.task_template.container.mounts}
     found = [
+        item
+        for item in _unconfirmed(state, old, new, {})
+        if item.path in paths and item.names[0] not in taken
+    ]
+    if found:
+        raise _error(old, new, found)
+
+
+def _is_alike(old: Service, new: Service) -> bool:
+    repositories = {repository_of(item.view.task_template.container.image) for item in (old, new)}
+    return len(repositories) == 1 and old.view.mode.api_name == new.view.mode.api_name and not old.view.is_job
+
+
+def _unconfirmed(
+    state: ClusterState, old: Service, new: Service, requested: Mapping[str, str]
+) -> list[_Departure]:
+    confirmed = set[str]().union(*map(confirmed_by, (old.requested.view.labels, new.view.labels, requested)))
+    return [
         item for item in _departures(state, old, new) if item.successor and confirmed.isdisjoint(item.names)
     ]
-    if not found or _undoes_failure(state, old, new, {item.path for item in found}):
-        return
+
+
+def _error(old: Service, new: Service, found: list[_Departure]) -> FailedPrecondition:
     first = found[0]
+    subject = "" if old.name == new.name else f"its successor {new.name} "
     names = ",".join(sorted({item.names[0] for item in found}))
     carry_over = (
         ". To take the data along, first scale the service to 0 and run 'swarmpy volume export' and 'import'"
     )
-    raise FailedPrecondition(
-        f"service {new.name} has its data at {first.path} in volume {first.volume}, and would get "
+    return FailedPrecondition(
+        f"service {old.name} has its data at {first.path} in volume {first.volume}, and {subject}would get "
         f"{first.successor} {first.place} instead: keep the volume, or confirm with --leave-volume "
         f"{shlex.quote(names)} in a 'service update' (the label {LEAVE_LABEL}, under deploy.labels in a "
         f"stack file), which deletes nothing{carry_over if first.to_other_volume else ''}"

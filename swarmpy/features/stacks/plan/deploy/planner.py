@@ -12,6 +12,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import service_view
 from swarmpy.plan.admission.network import without_removed
+from swarmpy.plan.admission.volume import departures
 from swarmpy.plan.declaration import AdmitStep
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator.slots import new_task
@@ -53,6 +54,8 @@ def _plan(
     for file in stack.files:
         files.ensure(draft, file, names)
     services.deploy(draft, bound.placements)
+    if orphans and not stack.exact_files:
+        _check_data_stays(state, draft, orphans)
     files.prune(draft, state)
     networks.list_leftovers(draft)
     if not stack.prune:
@@ -61,6 +64,18 @@ def _plan(
             message = "is no longer in the file and keeps running: --prune removes it"
             draft.add(Step("service", service.name, "leave", service.id, remaining=(message,)))
     return draft.steps
+
+
+def _check_data_stays(before: ClusterState, draft: Draft, orphans: list[Service]) -> None:
+    """Refuse to rename a service together with its volume, because it would start empty."""
+    current = owned(draft.state, SERVICE, draft.stack.name)
+    created = [service for service in current if before.service_named(service.name) is None]
+    for service in created:
+        try:
+            for orphan in orphans:
+                departures.check_renamed(before, orphan, service, created)
+        except FailedPrecondition as error:
+            raise StackError("service", service.name, error) from None
 
 
 def _check_not_renamed(before: ClusterState, draft: Draft, orphan: Service) -> None:
