@@ -170,6 +170,8 @@ def _is_inferred(state: ClusterState, service: Service, volume: NamedVolume, *, 
     else:
         joins = any(other in writers for other in shared_by(state.services).get(volume.name, ()))
         is_wanted = joins or (is_routed and (is_new or bool(writers)))
+        if is_new and service.view.ports and not _needs_own_copies(service):
+            is_wanted = True
         if not is_wanted and (is_new or _is_yet_to_write(state, service, volume.name)):
             is_wanted = is_application_behind_route(state, service)
     return is_wanted and not _is_split(state, service, volume.name)
@@ -180,11 +182,15 @@ def is_application_behind_route(state: ClusterState, service: Service) -> bool:
 
     A held update of the routed service counts, because it may be waiting for this service's first tasks.
     """
-    container = service.view.task_template.container
-    if storage.needs_own_copies(repository_of(container.image), (mount.target for mount in container.mounts)):
+    if _needs_own_copies(service):
         return False
     behind = (other for front in state.services for other in declared_behind(state, front.requested))
     return any(other.id == service.id for other in behind)
+
+
+def _needs_own_copies(service: Service) -> bool:
+    container = service.view.task_template.container
+    return storage.needs_own_copies(repository_of(container.image), (one.target for one in container.mounts))
 
 
 def _is_yet_to_write(state: ClusterState, service: Service, name: str) -> bool:

@@ -320,3 +320,24 @@ def test_worker_that_may_not_run_on_the_node_waits(cluster):
     [warning] = cluster.deploy(worker(template=on(other_than(home))))
     assert "waits until it can run there" in warning
     assert "swarmpy volume move media" in cluster.slots("worker")[0].status.err
+
+
+PUBLISHED = {"EndpointSpec": {"Ports": [{"TargetPort": 80, "PublishedPort": 8080}]}}
+
+
+def test_new_replicas_with_a_published_port_share_their_volume(cluster):
+    assert announced(cluster.deploy(worker(2, **PUBLISHED))) == ["worker"]
+    assert len(cluster.nodes_in_use()) == 1
+
+
+def test_published_databases_keep_their_own_copies(cluster):
+    assert announced(cluster.deploy(worker(2, image="postgres", **PUBLISHED))) == []
+    assert len(cluster.nodes_in_use()) == 2
+
+
+def test_running_replicas_with_a_published_port_stay_as_they_are(cluster):
+    cluster.deploy(worker(2, template=on("w1"), **PUBLISHED))
+    tasks = cluster.slots("worker")
+    cluster.put(Put(replace(cluster.service("worker"), shared_volumes=())))  # as version 0.8.0 stored it
+    cluster.settle()
+    assert (cluster.service("worker").shared_volumes, cluster.slots("worker")) == ((), tasks)
