@@ -87,7 +87,7 @@ def test_only_services_of_built_images_are_marked_as_pushed() -> None:
         ("FROM a\nWORKDIR /a\nUSER u\nFROM b\nUSER root\nWORKDIR /b\nRUN x\nVOLUME /v", "!a/*.go\n!a/**", ""),
         ("FROM a\nuser node\nWORKDIR /app", "", "belongs to root"),
         ("FROM a\nVOLUME /v\nRUN touch /v/a", "", "discards what RUN writes"),
-        ("FROM a", "*\n!**/*.go", "`!**/*.go` in .dockerignore"),
+        ("FROM a", "*\n!**/*.go", ""),
     ],
 )
 def test_silent_differences_of_the_classic_builder(

@@ -118,9 +118,23 @@ def build(engine: Recorder, context: Path) -> list[str] | None:
     return engine.names
 
 
+def test_wildcard_exception_reaches_into_ignored_directories(engine: Recorder, context: Path) -> None:
+    (context / "app/deep").mkdir(parents=True)
+    (context / "app/deep/a.py").touch()
+    (context / ".dockerignore").write_text("*\n!**/*.py")
+    assert build(engine, context) == [".dockerignore", "Dockerfile", "app", "app/deep", "app/deep/a.py"]
+
+
 @pytest.mark.docker_cli
-def test_the_context_has_the_same_files_as_the_docker_clis(engine: Recorder, context: Path) -> None:
+def test_the_context_has_the_files_that_buildkit_selects(engine: Recorder, context: Path) -> None:
+    """BuildKit has the docker CLI's matcher, but also searches ignored directories, and sends the parents of
+    what it finds. An exception for a missing file in each directory makes the CLI search them too.
+    """
+    directories = (path.relative_to(context) for path, _, _ in context.walk())
+    search_all = "".join(f"\n!{path}/missing" for path in directories)
     known = [
+        "*\n!**/*.key",
+        "*\n!*/README.md",
         "**/secrets\n!secrets/README.md",
         "**.env",
         "**/log",
@@ -130,11 +144,15 @@ def test_the_context_has_the_same_files_as_the_docker_clis(engine: Recorder, con
         "?d\n./!d",
     ]
     for text in (*known, *map(generate, range(SEEDS))):
-        (context / ".dockerignore").write_text(text)
+        (context / ".dockerignore").write_text(text + search_all)
         done = subprocess.run(
             ["docker", "-H", engine.host, "build", context], check=False, capture_output=True
         )
         expected, engine.names = engine.names, None
+        if expected is not None:
+            parents = {str(parent) for name in expected for parent in Path(name).parents[:-1]}
+            expected = sorted(parents.union(expected))
+        (context / ".dockerignore").write_text(text)
         with pytest.raises(CommandError) if done.returncode else nullcontext():
             build(engine, context)
         assert engine.names == expected, text

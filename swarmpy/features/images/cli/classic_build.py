@@ -42,10 +42,6 @@ def differences(build: Build, dockerfile: str) -> Iterator[str]:
     for first, (second, effect) in _DIFFERENCES.items():
         if any(re.search(rf"(?ims)^[ \t]*{first}.*^[ \t]*{second}", stage) for stage in stages):
             yield effect
-    for rule in dockerignore.parse(_ignore_text(build)):
-        if rule.exception and rule.has_wildcard_directory:
-            yield f"`!{rule.pattern}` in .dockerignore does not reach into ignored directories"
-            break
     for key in ("entitlements", "no_cache_filter"):
         if getattr(build, key):
             yield f"it ignores build.{key}"

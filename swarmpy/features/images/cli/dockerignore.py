@@ -1,4 +1,4 @@
-"""`.dockerignore`: selects the files of a build context as the docker CLI does for the classic builder.
+"""`.dockerignore`: selects the files of a build context as BuildKit does, for either builder.
 
 The Docker SDK has a matcher too, but it ignores case, and reads `**` and exceptions differently.
 """
@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 _CLASS_MEMBER = r"(?:\\.|[^]\\-])"
 _TOKEN = re.compile(rf"\*\*/?|\\.|\[\^?+(?:{_CLASS_MEMBER}(?:-{_CLASS_MEMBER})?)++]|.", re.DOTALL)
+_SPECIAL = frozenset("*?[]^\\")
 _WILDCARDS = {"*": "[^/]*", "?": "[^/]", "**": "(?:.*/)?", "**/": "(?:.*/)?"}
 
 
@@ -23,10 +24,12 @@ class Rule:
     exception: bool
     expression: re.Pattern[str]
 
-    @property
-    def has_wildcard_directory(self) -> bool:
-        """Whether the pattern can match in directories that it does not name."""
-        return "**" in self.pattern[:-2] or not set("*?[").isdisjoint(posixpath.dirname(self.pattern))
+    def reaches_into(self, directory: str) -> bool:
+        """Return whether the rule may bring back something in an ignored directory."""
+        if not self.exception:
+            return False
+        fixed = self.pattern.removesuffix("/**").removesuffix("/*")
+        return f"{fixed}/".startswith(f"{directory}/") or not _SPECIAL.isdisjoint(fixed)
 
 
 def file_for(context: str, dockerfile: str) -> str:
@@ -102,9 +105,12 @@ def _walk(root: str, prefix: str, rules: Sequence[Rule], inherited: frozenset[in
                 matched.add(index)
         if not ignored:
             yield path
-        if entry.is_dir(follow_symlinks=False) and (not ignored or _has_exception_in(path, rules)):
+        if not entry.is_dir(follow_symlinks=False):
+            continue
+        if not ignored:
             yield from _walk(root, f"{path}/", rules, frozenset(matched))
-
-
-def _has_exception_in(directory: str, rules: Sequence[Rule]) -> bool:
-    return any(rule.exception and f"{rule.pattern}/".startswith(f"{directory}/") for rule in rules)
+        elif any(rule.reaches_into(path) for rule in rules) and os.access(entry, os.R_OK | os.X_OK):
+            members = _walk(root, f"{path}/", rules, frozenset(matched))
+            if first := next(members, ""):  # an ignored directory is sent only as a parent
+                yield from (path, first)
+                yield from members
