@@ -75,6 +75,11 @@ longer be changed, so it skips all rules, and this backend passes those requests
 """
 _PLAIN_PATH = "^(/[^./%;][^/%;]*)*/?$"
 """A path that has only one spelling, and that the proxy does not answer itself."""
+_HANDSHAKE_HEADERS = (
+    *("Host", "Origin", "Connection", "Upgrade"),
+    *(f"Sec-WebSocket-{name}" for name in ("Key", "Version", "Protocol", "Extensions", "Accept")),
+)
+"""HAProxy sends header names in lower case, but some WebSocket servers and clients need this spelling."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,6 +236,7 @@ def _globals(directory: str, buffer_size: int, uploads: int) -> list[str]:
         " ssl-default-bind-options ssl-min-ver TLSv1.2",
         " ssl-default-bind-ciphers ECDHE+AESGCM:ECDHE+CHACHA20",
         " ssl-load-extra-files none",
+        *(f" h1-case-adjust {name.lower()} {name}" for name in _HANDSHAKE_HEADERS),
         f" tune.bufsize {buffer_size:d}",
         f" tune.http.maxhdr {MAX_HEADERS}",
         f" setenv MAX_HELD {MAX_HELD}",
@@ -259,6 +265,8 @@ def _defaults(client_timeout: int) -> list[str]:
         " balance roundrobin",
         " option idle-close-on-response",  # otherwise a reload closes connections that are about to be used
         " option abortonclose",  # otherwise a request whose client has given up looks like a long poll
+        " option h1-case-adjust-bogus-client",
+        " option h1-case-adjust-bogus-server",
         " option redispatch 1",
         " retries 3",
         " retry-on conn-failure empty-response",
