@@ -2,9 +2,11 @@
 
 import json
 from datetime import datetime
+from functools import reduce
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.api import render
 from swarmpy.api.resources.events import diff_events
@@ -18,7 +20,10 @@ from swarmpy.model.objects import Service
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.audit import describe_plan
 from swarmpy.plan.cron import clock
+from swarmpy.plan.cron.notes import next_run
+from swarmpy.plan.cron.runs import runs_of
 from swarmpy.plan.diagnostics.explain import explain
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.problems.services import job_problems
@@ -357,3 +362,57 @@ def test_a_job_that_always_outlasts_its_interval_is_no_problem():
     for _ in range(5):
         h.wait()
         assert not list(job_problems(facts_of(h)))
+
+
+def with_tz(value: str, **more: str) -> str:
+    return job("0 3 * * *", template={"ContainerSpec": {"Image": "app:1", "Env": [f"TZ={value}"]}}, **more)
+
+
+def stored(state: ClusterState, text: str) -> ClusterState:
+    old = state.service_named("job")
+    command: AnyCommand = CreateService(id="job", spec=text)
+    if old is not None:
+        command = UpdateService(service=old.id, version=old.version, spec=text)
+    return state.with_changes(ADMIT_STEP(at("2027-01-08T00:00Z"), state, command, None)[0])
+
+
+def empty_cluster(level: int = FEATURE_LEVEL) -> ClusterState:
+    state = PlanHarness(make_node("a")).state
+    assert state.cluster is not None
+    return state.with_changes([Put(replace(state.cluster, feature_level=level))])
+
+
+@pytest.mark.parametrize(
+    ("text", "due", "shown"),
+    [
+        (with_tz("America/Los_Angeles"), "11:00", "PST"),
+        (with_tz(":Europe/Berlin"), "02:00", "CET"),
+        (with_tz("America/Los_Angeles", timezone="UTC"), "03:00", "UTC"),
+        (with_tz("CET-1CEST"), "03:00", "UTC"),
+    ],
+)
+@pytest.mark.parametrize("before", [[], [job(None)], [with_tz("Asia/Tokyo")]])
+def test_new_schedule_without_a_zone_uses_tz(before: list[str], text: str, due: str, shown: str) -> None:
+    service = reduce(stored, [*before, text], empty_cluster()).services["job"]
+    assert runs_of(service).due == at(f"2027-01-08T{due}Z")
+    assert next_run(service) == f"next run 2027-01-08 03:00 {shown}"
+
+
+def test_existing_schedule_stays_in_utc() -> None:
+    state = stored(empty_cluster(FEATURE_LEVEL - 1), job("0 3 * * *"))
+    assert state.cluster is not None
+    state = state.with_changes([Put(replace(state.cluster, feature_level=FEATURE_LEVEL))])
+    assert next_run(stored(state, with_tz("Asia/Tokyo")).services["job"]).endswith("03:00 UTC")
+
+
+def test_schedule_in_tz_waits_for_the_upgrade() -> None:
+    with pytest.raises(FailedPrecondition, match="on every node"):
+        stored(empty_cluster(FEATURE_LEVEL - 1), with_tz("Asia/Tokyo"))
+
+
+def test_every_deployment_names_the_next_run_and_its_zone() -> None:
+    text = with_tz("Asia/Tokyo")
+    for state in (empty_cluster(), stored(empty_cluster(), text)):
+        file = stack.Stack("s", services=((text, ""),))
+        [step] = stack.plan(at("2027-01-08T00:00Z"), state, file, "seed", admit=ADMIT_STEP)
+        assert "its schedule is in Asia/Tokyo: next run 2027-01-09 03:00 JST" in step.notes

@@ -68,13 +68,13 @@ class Schedule(NamedTuple):
         return self.local(instant).strftime("%Y-%m-%d %H:%M %Z")
 
 
-def from_labels(labels: Mapping[str, str]) -> Schedule | None:
+def from_labels(labels: Mapping[str, str], default_timezone: str = "UTC") -> Schedule | None:
     """Return the schedule that a service's labels define, if any. Raises ValueError."""
     if LABEL not in labels:
         return None
     return Schedule(
         parse_cron(labels[LABEL]),
-        parse_timezone(labels.get(f"{LABEL}-timezone", "UTC")),
+        parse_timezone(labels.get(f"{LABEL}-timezone", default_timezone)),
         parse_overlap(labels.get(f"{LABEL}-overlap", SKIP)),
         parse_history(labels.get(f"{LABEL}-history", str(DEFAULT_HISTORY))),
         parse_catch_up(labels.get(f"{LABEL}-catch-up", f"{DEFAULT_CATCH_UP}ns")),

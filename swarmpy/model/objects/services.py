@@ -80,6 +80,8 @@ class JobRuns(StrictStruct, frozen=True, kw_only=True):
     last_success: int = 0
     clock_offset: int = 0
     """The leader's wall clock minus cluster time, in ns; see plan/cron/clock.py."""
+    default_timezone: str = ""
+    """The zone of a schedule that names none, from the job's TZ. One from before 0.9.0 has "", and UTC."""
 
 
 class RebalanceMove(StrictStruct, frozen=True, kw_only=True):

@@ -1,12 +1,15 @@
 """Admission rules for scheduled jobs, and `service run`."""
 
+from contextlib import suppress
+
 from msgspec.structs import replace
 
 from swarmpy.model.commands import Result, RunJob
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
-from swarmpy.model.labels.cron import QUEUE, Schedule
+from swarmpy.model.labels.cron import LABEL, QUEUE, Schedule, parse_timezone
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import JobRun, JobRuns, Service
+from swarmpy.plan import levels
 from swarmpy.plan.cron import runs
 from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.state.changes import Put
@@ -15,13 +18,14 @@ from swarmpy.state.cluster_state import ClusterState
 
 def is_scheduled(old: Service | None, new: Service) -> bool:
     """Return whether a create or update must start no run. That includes the one that removes a schedule."""
-    had_schedule = old is not None and old.runs is not None and runs.schedule_of(old.view) is not None
-    return had_schedule or runs.schedule_of(new.view) is not None
+    had_schedule = old is not None and old.runs is not None and runs.schedule_of(old) is not None
+    return had_schedule or runs.schedule_of(new) is not None
 
 
 def apply_spec(now: int, state: ClusterState, old: Service | None, new: Service) -> Service:
     """Set the next due time of a created or updated job, and keep its iteration. Raises InvalidArgument."""
-    schedule = runs.schedule_of(new.view)
+    zone = _default_timezone(state, old, new)
+    schedule = runs.schedule_of(replace(new, runs=JobRuns(default_timezone=zone)))
     due = schedule.next_after(runs.wall_time(now, new)) if schedule else 0
     if schedule is not None and not due:
         raise InvalidArgument(
@@ -31,16 +35,30 @@ def apply_spec(now: int, state: ClusterState, old: Service | None, new: Service)
     if schedule is not None and schedule.suspended:
         due = 0
     if old is None:
-        return replace(new, runs=JobRuns(due=due), last_execution=0)
-    if old.runs is not None and _timing(runs.schedule_of(old.view)) == _timing(schedule):
+        return replace(new, runs=JobRuns(due=due, default_timezone=zone), last_execution=0)
+    if old.runs is not None and _timing(runs.schedule_of(old)) == _timing(schedule):
         due = old.runs.due  # it may have passed a moment ago, with its run yet to start
     status = old.runs or JobRuns(history=_adopt_iteration(state, old))
-    status = replace(status, due=due, history=runs.trim(new, status.history))
+    status = replace(status, due=due, default_timezone=zone, history=runs.trim(new, status.history))
     new = replace(new, runs=status, spec_version=old.spec_version, update=None)
     if (queued := runs.find(new, runs.QUEUED)) and not (due and schedule and schedule.overlap == QUEUE):
         reason = "the schedule was changed or suspended while it was queued"
         new = runs.record(new, replace(queued, state=runs.SKIPPED, reason=reason))
     return new
+
+
+def _default_timezone(state: ClusterState, old: Service | None, new: Service) -> str:
+    """Return `JobRuns.default_timezone` for the job's new spec. Raises FailedPrecondition."""
+    is_older = old is not None and old.runs is not None and not old.runs.default_timezone
+    if LABEL not in new.view.labels or (old is not None and is_older and runs.schedule_of(old)):
+        return ""
+    variables = dict(entry.partition("=")[::2] for entry in new.view.task_template.container.env)
+    zone = "UTC"
+    with suppress(ValueError):  # such as a POSIX rule, which names no zone
+        zone = parse_timezone(variables.get("TZ", zone).removeprefix(":"))
+    if zone != "UTC" and f"{LABEL}-timezone" not in new.view.labels:
+        levels.require_gate(state, "schedules that take their time zone from TZ")
+    return zone if levels.gate_is_open(state) else ""
 
 
 def run(now: int, state: ClusterState, command: RunJob) -> Admitted:

@@ -35,7 +35,7 @@ def align(now: int, offset: int, committed: ClusterState, draft: ClusterState) -
 
 def _aligned(now: int, offset: int, old: Service | None, job: Service) -> Service:
     status = runs.runs_of(job)
-    schedule = runs.schedule_of(job.view)
+    schedule = runs.schedule_of(job)
     is_new = old is None or old.runs is None  # admission took its due time from cluster time
     if status.due and schedule is not None and (is_new or status.clock_offset - offset > MAX_STEP_BACK):
         status = replace(status, due=schedule.next_after(now + offset))

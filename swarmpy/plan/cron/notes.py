@@ -13,11 +13,17 @@ from swarmpy.state.table import changed_ids
 
 def next_run(service: Service) -> str:
     """Say when the job runs next."""
-    schedule = runs.schedule_of(service.view)
+    schedule = runs.schedule_of(service)
     due = runs.runs_of(service).due
     if schedule is not None and schedule.suspended:
         return "schedule suspended"
     return f"next run {schedule.format_time(due)}" if schedule and due else "no run scheduled"
+
+
+def deployment_notes(service: Service) -> Iterator[str]:
+    """Yield the zone and the next run of a job with a schedule."""
+    if service.runs is not None and (schedule := runs.schedule_of(service)):
+        yield f"its schedule is in {schedule.timezone}: {next_run(service)}"
 
 
 def status_line(service: Service) -> str:
@@ -34,7 +40,7 @@ def schedule_notes(_now: int, _state: ClusterState, service: Service) -> Iterato
         if LABEL in service.view.labels:
             yield f"the label {LABEL} was set by an older version: update the service to apply it"
         return
-    schedule = runs.schedule_of(service.view)
+    schedule = runs.schedule_of(service)
     if schedule is not None:
         settings = f'"{service.view.labels[LABEL]}" in {schedule.timezone}, overlap {schedule.overlap}'
         yield f"scheduled at {settings}: {next_run(service)}"

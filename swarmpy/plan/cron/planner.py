@@ -37,7 +37,7 @@ def plan(now: int, state: ClusterState, service: Service, slots: Mapping[SlotKey
         updated = runs.record(updated, ended)
     if updated.is_between_runs and (queued := runs.find(updated, runs.QUEUED)):
         updated = runs.start(now, state, updated, queued)
-    if 0 < runs.runs_of(updated).due <= wall and (schedule := runs.schedule_of(service.view)):
+    if 0 < runs.runs_of(updated).due <= wall and (schedule := runs.schedule_of(service)):
         updated = _handle_due_time(now, state, updated, schedule)
     changes = [] if updated is service else [Put(updated, f"the runs of job {service.name} advanced")]
     due = runs.runs_of(updated).due

@@ -7,17 +7,19 @@ from msgspec.structs import replace
 from swarmpy.model.labels import cron
 from swarmpy.model.labels.cron import Schedule
 from swarmpy.model.objects import JobRun, JobRuns, Service
-from swarmpy.model.specs import ServiceSpec
 from swarmpy.state.cluster_state import ClusterState
 
 QUEUED, RUNNING, SKIPPED = "queued", "running", "skipped"
 SUCCEEDED, FAILED, REPLACED = "succeeded", "failed", "replaced"
 
 
-def schedule_of(spec: ServiceSpec) -> Schedule | None:
-    """Return the spec's schedule. An invalid one, stored by an older version, counts as absent."""
+def schedule_of(service: Service) -> Schedule | None:
+    """Return the job's schedule. An invalid one, stored by an older version, counts as absent."""
+    spec = service.view
     try:
-        return cron.from_labels(spec.labels) if spec.is_job else None
+        return (
+            cron.from_labels(spec.labels, runs_of(service).default_timezone or "UTC") if spec.is_job else None
+        )
     except ValueError:
         return None
 
@@ -83,7 +85,7 @@ def record(service: Service, run: JobRun) -> Service:
 
 def trim(service: Service, history: Iterable[JobRun]) -> tuple[JobRun, ...]:
     """Apply the history limit. Skipped runs are counted separately, so that they displace no logs."""
-    schedule = schedule_of(service.view)
+    schedule = schedule_of(service)
     runs = tuple(history)
     limit = schedule.history if schedule else cron.DEFAULT_HISTORY
     dropped = {

@@ -47,7 +47,7 @@ LABEL_FLAGS: tuple[Flag, ...] = (
         "schedule-overlap", "policy", "If the last run is in progress: skip (default), queue or replace"
     ),
     _label_flag("schedule-suspend", "true|false", "Start no scheduled runs while true"),
-    _label_flag("schedule-timezone", "zone", "IANA time zone of the schedule (default UTC)"),
+    _label_flag("schedule-timezone", "zone", "IANA time zone of the schedule (default: TZ, or UTC)"),
     _label_flag("checkpoint", "true|false", "Copy the volumes of a routed service before a new image runs"),
     _label_flag("skip-rebalance", "true|false", "Keep `service rebalance` from moving the tasks"),
     _label_flag(

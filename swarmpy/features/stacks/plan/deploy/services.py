@@ -23,6 +23,7 @@ from swarmpy.plan.admission.volume import departures, single_writer
 from swarmpy.plan.admission.volume.shared import obsolete_warnings
 from swarmpy.plan.admission.volume.warnings import definition_conflicts
 from swarmpy.plan.allocator.attachments import PREDEFINED
+from swarmpy.plan.cron.notes import deployment_notes
 from swarmpy.plan.orchestrator import update
 from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.orchestrator.modes.registry import mode_of
@@ -126,6 +127,7 @@ def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | N
         draft.amend(notes=(f"the autoscaler sets its replica count, which is {view.replicas} now",))
     draft.amend(warnings=tuple(databases.warnings(old and old.requested.view, stored.requested.view)))
     draft.amend(notes=tuple(databases.restart_notes(view, draft.steps[-1])))
+    draft.amend(notes=tuple(deployment_notes(stored)))
     if any(job.lower() in dependencies.from_labels(view.labels) for job in draft.stack.skipped_jobs):
         draft.steps[-1] = replace(draft.steps[-1], ignores_dependencies=True)
     if note := _canary_note(draft, old, stored):
