@@ -87,6 +87,9 @@ class Volumes(Protocol):
         tasks have added, changed or deleted stays so.
         """
 
+    async def kept_keys(self, name: str) -> tuple[str, ...]:
+        """Return the paths within the volume of the keys that `update_image_files` kept for its data."""
+
     async def is_written(self, name: str) -> bool:
         """Return whether the volume's files differ from the recorded ones. This is cheap enough to poll."""
 

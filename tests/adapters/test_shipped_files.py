@@ -197,3 +197,24 @@ def test_what_counts_as_written(volume, act, is_data):
     path = volume.create(ONE)
     act(path)
     assert shipped.is_written(path) is is_data
+
+
+KEYS = ("app.key", "tls/a.pem", "secret_key", "app.crt", "app.key.pub")
+
+
+def test_keys_stay_beside_data(volume):
+    one = dict.fromkeys((*KEYS, "same.pem", "gone/old.key", "code", "ca.crt"), "1")
+    two = dict.fromkeys((*KEYS, "new.key", "code", "ca.crt"), "2") | {"same.pem": "1"}
+    (volume.create(one) / "data").write_text("encrypted")
+    kept = dict.fromkeys((*KEYS, "gone/old.key"), "1")
+    for _ in range(2):
+        assert volume.update(two) == two | kept | {"data": "encrypted"}
+        assert shipped.kept_keys(volume.path) == tuple(f"/{name}" for name in sorted(kept))
+    volume.update(one)
+    assert shipped.kept_keys(volume.path) == ("/new.key",)
+
+
+def test_keys_follow_the_image_in_a_volume_without_data(volume):
+    volume.create(dict.fromkeys(KEYS, "1"))
+    assert volume.update(dict.fromkeys(KEYS, "2")) == dict.fromkeys(KEYS, "2")
+    assert shipped.kept_keys(volume.path) == ()

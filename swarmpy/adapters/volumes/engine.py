@@ -212,6 +212,11 @@ class EngineVolumes:
         with volume_errors(f"update the image's files in {path}"):
             await self._image_files.update(image_id, path, await self._directory(name))
 
+    async def kept_keys(self, name: str) -> tuple[str, ...]:
+        """Return the keys that the last update of the image's files kept."""
+        with volume_errors(f"read volume {name}"):
+            return await asyncio.to_thread(shipped.kept_keys, await self._directory(name))
+
     async def is_written(self, name: str) -> bool:
         """Return whether a task has added, changed or deleted a file."""
         with volume_errors(f"read volume {name}"):

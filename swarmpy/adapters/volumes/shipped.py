@@ -14,8 +14,9 @@ import os
 import stat
 import time
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import cast
 
@@ -29,6 +30,9 @@ _DESCRIPTORS = Path("/proc/self/fd")
 _STAMP = "trusted.swarmpy.stamp"
 _ENTRIES = "trusted.swarmpy.entries"
 _IMAGE = "trusted.swarmpy.image"
+_KEPT_KEYS = "trusted.swarmpy.keys"
+_KEY_PATTERNS = ("*.key", "*.pem", "secret*")
+_MAX_NAMED_KEYS = 16
 _DATABASE_MARKERS = ("PG_VERSION", "ibdata1", "WiredTiger")
 """Identify the directories of PostgreSQL, MySQL and MongoDB, whose files are valid only together."""
 _SQLITE_JOURNALS = ("-wal", "-journal")
@@ -68,14 +72,23 @@ def adopt(source: Path | None, volume: Path, image_id: str) -> None:
 def update(source: Path | None, volume: Path, image_id: str) -> None:
     """Give a volume that no task uses the files of another image. This consumes `source`.
 
-    Each step is atomic. After an interruption, an update to any image gives the right result.
+    Each step is atomic. After an interruption, an update to any image gives the right result. In a volume
+    with data, keys stay: a Dockerfile may generate new ones in each build, and the data needs the first.
     """
+    keys = list[str]() if is_written(volume) else None
     if source is not None:
         _stamp_tree(source, source, "")
         files.sync_file_system(source)  # else a power loss could leave a file that looks changed
     _write(volume, _IMAGE, "")
-    _update_directory(source, volume, "")
+    _update_directory(source, volume, "", keys)
+    if keys or kept_keys(volume):
+        _write_list(volume, _KEPT_KEYS, sorted(keys or ())[:_MAX_NAMED_KEYS])
     _write(volume, _IMAGE, image_id)
+
+
+def kept_keys(volume: Path) -> tuple[str, ...]:
+    """Return the paths within the volume of the keys that its last update did not replace or remove."""
+    return tuple(_read(volume, _KEPT_KEYS, list[str]) or ())
 
 
 def is_written(directory: Path, path: str = "") -> bool:
@@ -118,8 +131,11 @@ def _stamp_tree(source: Path, target: Path, path: str) -> None:
     _list(target, names)
 
 
-def _update_directory(source: Path | None, directory: Path, path: str) -> None:
-    """Update a directory. `source` is None if the new image lacks it."""
+def _update_directory(source: Path | None, directory: Path, path: str, keys: list[str] | None) -> None:
+    """Update a directory. `source` is None if the new image lacks it.
+
+    `keys` collects the keys that stay although the image differs. With None, they are files like any other.
+    """
     present = _names(directory)
     if present.intersection(_DATABASE_MARKERS) and is_written(directory, path):
         return
@@ -129,10 +145,13 @@ def _update_directory(source: Path | None, directory: Path, path: str) -> None:
     _list(directory, deleted)  # what this update removes must not look deleted by a task if it is cut short
     for name in sorted((present | wanted) - deleted):
         shipped = source / name if source and name in wanted else None
-        if name in present:
+        if keys is not None and name in present and _is_key(directory / name, present):
+            if _is_outdated(shipped, directory / name, f"{path}/{name}"):
+                keys.append(os.fsencode(f"{path}/{name}").decode(errors="replace"))
+        elif name in present:
             has_journal = any(name + suffix in present for suffix in _SQLITE_JOURNALS)
             if not (has_journal and _has_changes_in_journal(directory, name, path)):
-                _update_entry(shipped, directory / name, f"{path}/{name}")
+                _update_entry(shipped, directory / name, f"{path}/{name}", keys)
         if shipped and os.path.lexists(shipped) and not os.path.lexists(directory / name):
             shipped.rename(directory / name)
     _list(directory, wanted)
@@ -143,19 +162,36 @@ def _update_directory(source: Path | None, directory: Path, path: str) -> None:
         _write(directory, _STAMP, _Stamp(_access(source)))
 
 
+def _is_key(entry: Path, siblings: set[str]) -> bool:
+    """Return whether a file is named like a key, or like the certificate or public half of one beside it."""
+    names = {entry.name}
+    if entry.suffix in (".crt", ".pub"):
+        names |= siblings & {entry.stem, f"{entry.stem}.key", f"{entry.stem}.pem"}
+    is_named = any(fnmatchcase(name.lower(), pattern) for name in names for pattern in _KEY_PATTERNS)
+    return is_named and not _is_directory(entry)
+
+
+def _is_outdated(shipped: Path | None, entry: Path, path: str) -> bool:
+    """Return whether a file is as an earlier image had it, and the new one lacks it or has other content."""
+    stamp = _stamp_at(entry, path)
+    if stamp is None or not _matches(entry, stamp):
+        return False
+    return shipped is None or _digest(shipped) != stamp.digest
+
+
 def _has_changes_in_journal(directory: Path, name: str, path: str) -> bool:
     journals = (directory / (name + suffix) for suffix in _SQLITE_JOURNALS)
     return any(os.path.lexists(one) and _is_entry_written(one, f"{path}/{one.name}") for one in journals)
 
 
-def _update_entry(shipped: Path | None, entry: Path, path: str) -> None:
+def _update_entry(shipped: Path | None, entry: Path, path: str, keys: list[str] | None) -> None:
     """Replace or remove an entry, as far as no task has changed it. `shipped` is the new image's."""
     if _is_directory(entry):
         source = shipped if shipped and _is_directory(shipped) else None
         if source is None and _read(entry, _STAMP, _Stamp) is None:
             return  # a task made it
         with _opened(entry) as directory:
-            _update_directory(source, directory, path)
+            _update_directory(source, directory, path, keys)
             is_empty = files.is_empty(directory)
         if source is None and is_empty:
             entry.rmdir()
@@ -217,12 +253,17 @@ def _listed(directory: Path) -> set[int]:
 
 def _list(directory: Path, names: Iterable[str]) -> None:
     """Record a directory's shipped entries. If they do not fit, the next image restores deleted ones."""
+    _write_list(directory, _ENTRIES, sorted(map(_checksum, names)))
+
+
+def _write_list(directory: Path, attribute: str, values: Sequence[object]) -> None:
+    """Set an attribute to a list, or to an empty one if that does not fit."""
     try:
-        _write(directory, _ENTRIES, sorted(map(_checksum, names)))
+        _write(directory, attribute, values)
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.E2BIG, errno.ERANGE):
             raise
-        _write(directory, _ENTRIES, [])
+        _write(directory, attribute, [])
 
 
 def _checksum(name: str) -> int:

@@ -36,15 +36,19 @@ class ImageVolumeMonitor:
 
     async def inspect(self, action: InspectVolumes) -> None:
         """Inspect a task's volumes. Raises EngineUnavailableError; no other failure may stop the task."""
+        keys: list[str] = []
         try:
             for path, name in action.created:
                 if self._volumes is not None:
                     await self._volumes.adopt_image_files(name, action.image_id, path)
+            for path, name in action.volumes:
+                if self._volumes is not None and not action.is_final and (path, name) not in action.created:
+                    keys += [path + key for key in await self._volumes.kept_keys(name)]
         except EngineUnavailableError:
             raise
         except (EngineError, VolumeError) as error:
             logger.warning("cannot inspect an image's volumes: image=%s error=%s", action.image_id, error)
-        inspected = Inspected(await self._empty(action.volumes), action.is_final)
+        inspected = Inspected(await self._empty(action.volumes), action.is_final, tuple(keys))
         if (local := self._tasks.get(action.key)) is not None:
             self._tasks[action.key] = replace(local, inspected=inspected)
         if self._watched() and (self._poller is None or self._poller.done()):

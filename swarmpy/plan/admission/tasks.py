@@ -22,6 +22,7 @@ from swarmpy.model.objects.tasks import WITHDRAWN_LABEL
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.volumes import missing
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -35,7 +36,7 @@ TASK_OVERHEAD_BYTES = 1_000
 MAX_IMAGE_VOLUMES = 4
 MAX_PATH_LENGTH = 200
 """What is stored of the volumes that a task's image declares."""
-MAX_KEPT_VOLUMES = 16
+MAX_KEPT_KEYS = MAX_KEPT_VOLUMES = 16
 """How many of its image's volumes a task can keep."""
 MAX_ROUTE_LENGTH = 253 + 200
 """The longest host and path of a route."""
@@ -52,7 +53,9 @@ def report(now: int, state: ClusterState, command: ReportTasks) -> Admitted:
         if task is None or task.node_id != command.node:
             continue
         names = status.missing_volumes
-        updated = _transition(now, task, replace(status, missing_volumes=()) if names else status)
+        keys = status.kept_keys[:MAX_KEPT_KEYS] if gate_is_open(state) else ()
+        stored = replace(status, missing_volumes=(), kept_keys=tuple(key[:MAX_PATH_LENGTH] for key in keys))
+        updated = _transition(now, task, stored)
         if updated is not None:
             changes.append(Put(updated, f"node reported {status.state.api_name}"))
             if names and task.status.state not in TERMINAL:

@@ -65,6 +65,12 @@ def deployment_warnings(state: ClusterState, service: Service) -> list[str]:
         )
     if kept:
         warnings.append(f"service {service.name}: {describe_kept(kept)}: {NAME_IT}")
+    current = (task for task in running_tasks(state, service) if task.spec_version == service.spec_version)
+    if keys := sorted({key for task in current for key in task.status.kept_keys}):
+        warnings.append(
+            f"service {service.name} keeps {', '.join(keys)} from an earlier image, because the volume's "
+            "data may depend on that: to replace such a file, use 'swarmpy cp'"
+        )
     return warnings
 
 

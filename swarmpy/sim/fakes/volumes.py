@@ -186,6 +186,10 @@ class SimVolumes:
     async def update_image_files(self, name: str, image_id: str, path: str) -> None:
         """Do nothing, because a simulated image has no files."""
 
+    async def kept_keys(self, name: str) -> tuple[str, ...]:
+        """Return none, because a simulated image has no files."""
+        return ()
+
     async def is_written(self, name: str) -> bool:
         """Return whether the volume has content."""
         return bool(self._storage.content.get(name))

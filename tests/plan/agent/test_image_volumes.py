@@ -87,3 +87,9 @@ def test_container_is_searched_for_databases_only_when_its_task_is_stopped_on_re
     assert not searches(local(TaskState.RUNNING, TaskState.SHUTDOWN), slot=2)
     assert not searches(local(TaskState.RUNNING))
     assert not searches(local(TaskState.SHUTDOWN, TaskState.SHUTDOWN))
+
+
+def test_running_task_reports_the_keys_that_were_kept():
+    task = local(TaskState.STARTING, inspected=Inspected((), False, ("/data/app.key",)))
+    [report] = decide(task, container("running", **VOLUMES))
+    assert report.status.kept_keys == ("/data/app.key",)

@@ -26,6 +26,7 @@ class Inspected(msgspec.Struct, frozen=True):
 
     empty: ImageVolumes
     is_final: bool
+    kept_keys: tuple[str, ...] = ()
 
 
 class LocalTask(msgspec.Struct, frozen=True, kw_only=True):

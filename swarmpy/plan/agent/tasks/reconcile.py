@@ -283,6 +283,7 @@ def _next_status(
         covered_volumes=container.covered_volumes,
         reusable_volumes=image_volumes.reusable_volumes(local, container),
         empty_volumes=image_volumes.empty_paths(local, container, state),
+        kept_keys=local.inspected.kept_keys if local.inspected else (),
         unlimited_logs=container.alive and container.unlimited_logs,
         exposed_ports=(container.exposed_ports[:MAX_EXPOSED_PORTS] or old.exposed_ports)
         if container.alive
