@@ -821,6 +821,8 @@ class RecordPoll(Command, frozen=True, kw_only=True, tag="record-poll"):
     digests: dict[str, str] = {}
     error: str = ""
     registry_error: str = ""
+    tag: str = ""
+    """For a stack that follows git tags, the one whose commit `heads` has under the followed name."""
 
 
 class UpdateBuild(Command, frozen=True, kw_only=True, tag="update-build"):

@@ -128,7 +128,9 @@ class Checkout:
 class Repositories(Protocol):
     """Remote git repositories."""
 
-    async def list_branches(self, repository: GitRepository, *, with_default: bool = False) -> Listing:
+    async def list_branches(
+        self, repository: GitRepository, *, with_default: bool = False, with_tags: bool = False
+    ) -> Listing:
         """Ask for the branches. Without a `host_key`, any is accepted."""
 
     def check_out(

@@ -67,6 +67,8 @@ class FollowSettings(StrictStruct, frozen=True, kw_only=True):
     preview_env: EnvSettings | None = None
     routes: dict[str, str] = {}
     """By service in the Compose file, the routes of `--route` as version 0.8.0 stored them."""
+    follows_tags: bool = False
+    """Whether `branch` is a tag, or a pattern for tags."""
 
     def __repr__(self) -> str:
         return f"FollowSettings(branch={self.branch!r})"
@@ -118,6 +120,9 @@ class Follow(Object, frozen=True, kw_only=True, tag="follow"):
     removing: bool = False
     has_closed_ports: bool = False
     """Whether a commit's port was ever left out. Each port then needs a grant, even without a route."""
+    tag: str = ""
+    """If it follows tags, the highest that a poll has found, even if that has been deleted since."""
+    tag_commit: str = ""
 
 
 BuildState = Literal["building", "deploying", "succeeded", "failed", "superseded"]

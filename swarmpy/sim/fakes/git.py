@@ -23,7 +23,9 @@ class SimGit:
         """The commits that cannot be loaded."""
         self.is_reachable = True
 
-    async def list_branches(self, repository: GitRepository, *, with_default: bool = False) -> Listing:
+    async def list_branches(
+        self, repository: GitRepository, *, with_default: bool = False, with_tags: bool = False
+    ) -> Listing:
         """Return the branches as they were when the request arrived."""
         listing = Listing(heads=dict(self.heads)) if self.is_reachable else Listing(error="timed out")
         await asyncio.sleep(LIST_SECONDS)

@@ -100,6 +100,19 @@ async def test_an_earlier_commit_is_found_although_the_server_offers_only_tips(s
             pass
 
 
+async def test_tags_are_listed_on_request_and_an_annotated_one_can_be_fetched(server, project):
+    commit = project.push("Tagged", {"compose.yaml": WEB}, branch="gone")
+    project.git("tag", "-a", "-m", "Release", "v2")
+    project.git("push", "-q", str(project.origin), "v2")
+    light = project.push("Later", branch="gone")
+    project.git("push", "-q", str(project.origin), "HEAD:refs/tags/v3")
+    project.delete("gone")
+    assert (await GIT.list_branches(server[1])).tags == {}
+    assert (await GIT.list_branches(server[1], with_tags=True)).tags == {"v2": commit, "v3": light}
+    async with GIT.check_out(server[1], commit, LoadOptions(stack="shop", branch="v*")) as checkout:
+        assert (checkout.project.subject, checkout.project.error) == ("Tagged", "")
+
+
 async def test_loads_a_project(load):
     labels = "{io.swarmpy.schedule: '0 3 * * *', io.swarmpy.schedule-timezone: Asia/Tokyo}"
     compose = (

@@ -42,6 +42,8 @@ _SETTINGS = (
     "gc.auto=0",
 )
 _HEAD = re.compile(r"(?m)^([0-9a-f]{40}|[0-9a-f]{64})\trefs/heads/(.+)$")
+_TAG = re.compile(r"(?m)^([0-9a-f]{40}|[0-9a-f]{64})\trefs/tags/([^^\n]+)(?:\^\{})?$")
+"""An annotated tag has two lines: first its own object, and then its commit."""
 _DEFAULT = re.compile(r"(?m)^ref: refs/heads/(.+)\tHEAD$")
 _NOISE = re.compile(r"^$|^Please make sure|^and the repository|^fatal: Could not read from remote")
 _REFUSED_LOGIN = re.compile(r"Authentication failed|returned error: 40[13]")
@@ -105,13 +107,15 @@ def write_credentials(repository: GitRepository) -> None:
     give(KEYS / "token", repository.token and f"https://{login}@{host}\n")
 
 
-def list_branches(repository: GitRepository, *, with_default: bool = False) -> Listing:
+def list_branches(
+    repository: GitRepository, *, with_default: bool = False, with_tags: bool = False
+) -> Listing:
     """Ask for the branches. For the default one, the server sends all refs, also those of pull requests."""
     try:
         if with_default:
             text = git("ls-remote", "--symref", "--", repository.url, "HEAD", "refs/heads/*")
         else:
-            text = git("ls-remote", "--heads", "--", repository.url)
+            text = git("ls-remote", "--heads", *(["--tags"] if with_tags else []), "--", repository.url)
     except GitError as error:
         throttled = bool(_THROTTLED.search(str(error)))
         denied = str(error) != _CHANGED_KEY and not throttled and not _NO_ANSWER.search(str(error))
@@ -120,17 +124,25 @@ def list_branches(repository: GitRepository, *, with_default: bool = False) -> L
             listing = replace(listing, error=f"{error}; {_NAME_A_USER}")
     else:
         heads = {branch: commit for commit, branch in _HEAD.findall(text)}
-        listing = Listing(heads=heads, default_branch=next(iter(_DEFAULT.findall(text)), ""))
+        tags = {tag: commit for commit, tag in _TAG.findall(text)}
+        listing = Listing(heads=heads, tags=tags, default_branch=next(iter(_DEFAULT.findall(text)), ""))
     known = (KEYS / "known_hosts").read_text(encoding="utf-8").split()
     return replace(listing, host_key=" ".join(known[1:3]))
 
 
+def tag_object(repository: GitRepository, commit: str) -> str:
+    """Return the ID of an annotated tag of the commit, or "". Raises GitError."""
+    refs = _TAG.findall(git("ls-remote", "--tags", "--", repository.url))
+    objects = {tag: key for key, tag in reversed(refs)}
+    return next((objects[tag] for key, tag in refs if key == commit != objects[tag]), "")
+
+
 def main() -> None:
     """Serve one poll."""
-    repository, with_default = decoding.from_json(receive(), tuple[GitRepository, bool])
+    repository, with_default, with_tags = decoding.from_json(receive(), tuple[GitRepository, bool, bool])
     jail.enter({})
     write_credentials(repository)
-    send(msgspec.json.encode(list_branches(repository, with_default=with_default)))
+    send(msgspec.json.encode(list_branches(repository, with_default=with_default, with_tags=with_tags)))
 
 
 if __name__ == "__main__":

@@ -50,7 +50,7 @@ class _Sandbox:
             raise InvalidArgument(f"the process that reads the repository failed: {cause}") from None
 
     async def ask[T](
-        self, request: Request | tuple[GitRepository, bool], reply: type[T], timeout: float
+        self, request: Request | tuple[GitRepository, bool, bool], reply: type[T], timeout: float
     ) -> T:
         self.send(msgspec.json.encode(request))
         try:
@@ -112,11 +112,13 @@ async def _sandbox(
 class GitRepositories:
     """Implements `Repositories`."""
 
-    async def list_branches(self, repository: GitRepository, *, with_default: bool = False) -> Listing:
+    async def list_branches(
+        self, repository: GitRepository, *, with_default: bool = False, with_tags: bool = False
+    ) -> Listing:
         """Ask for the branches."""
         try:
             async with _sandbox("remote", repository, children.BRIEF) as sandbox:
-                return await sandbox.ask((repository, with_default), Listing, LIST_TIMEOUT)
+                return await sandbox.ask((repository, with_default, with_tags), Listing, LIST_TIMEOUT)
         except ClusterError as error:
             return Listing(error=error.message)
 

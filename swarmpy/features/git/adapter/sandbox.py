@@ -25,6 +25,7 @@ from swarmpy.features.git.adapter.remote import (
     git,
     give,
     list_branches,
+    tag_object,
     write_credentials,
 )
 from swarmpy.features.git.plan.remotes import Listing
@@ -39,14 +40,17 @@ _DEPTHS = (10, 100, 1000)
 
 
 def _fetch(repository: GitRepository, commit: str, branch: str) -> None:
-    """Fetch a commit. A server without protocol 2, such as plain sshd, offers only the tips of branches."""
+    """Fetch a commit. A server without protocol 2, such as plain sshd, offers only what its refs name."""
     fetch = ("fetch", "--quiet", "--no-tags", "--no-recurse-submodules")
     try:
         git(*fetch, "--depth=1", repository.url, commit)
     except GitError:
         tip = list_branches(repository).heads.get(branch, commit)
         if tip == commit:
-            raise
+            if not (tag := tag_object(repository, commit)):
+                raise
+            git(*fetch, "--depth=1", repository.url, tag)
+            return
         for depth in _DEPTHS:
             git(*fetch, f"--depth={depth}", repository.url, tip)
             if commit in git("rev-list", tip).split():

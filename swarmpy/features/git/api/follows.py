@@ -19,9 +19,9 @@ from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.router import Route, Target
 from swarmpy.features.git.api.trial import Trial
 from swarmpy.features.git.plan import settings as rules
-from swarmpy.features.git.plan import status, variables, webhooks
+from swarmpy.features.git.plan import status, tags, variables, webhooks
 from swarmpy.features.git.plan.previews import LIFETIME, matching
-from swarmpy.features.git.plan.remotes import parse_url
+from swarmpy.features.git.plan.remotes import Listing, parse_url
 from swarmpy.features.git.port import GitPorts
 from swarmpy.features.stacks.plan.settings import deployment, stored
 from swarmpy.features.stacks.plan.settings.changes import address_to_remove
@@ -135,17 +135,14 @@ class FollowsApi:
             repository = self._repository(old.repository, changes)
             settings = self._settings(old.settings or FollowSettings(), changes)
             given = _with_routes(state, name, changes)
-            listing = await self._ports().repositories.list_branches(
-                repository, with_default=not settings.branch
-            )
+            settings, listing = await self._list_refs(old, repository, settings)
             repository = replace(repository, host_key=repository.host_key or listing.host_key)
-            settings = replace(settings, branch=settings.branch or listing.default_branch or "main")
-            accepted = settings if settings.branch in listing.heads else None
+            accepted = settings if tags.newest_commit(old, settings, listing) else None
             if accepted:
                 for field, previews in (("variables", False), ("preview_variables", True)):
                     if field in changes.settings:
                         accepted = variables.replaced(state, name, accepted, previews=previews)
-                commit = reply.get("kept_commit") or listing.heads[accepted.branch]
+                commit = reply.get("kept_commit") or tags.newest_commit(old, accepted, listing)
                 await self._try_settings(state, old, repository, accepted, commit, given)
             if accepted or repository.private_key:
                 command = FollowStack(stack=name, repository=repository, settings=accepted, redeploy=deploys)
@@ -156,7 +153,7 @@ class FollowsApi:
                 await self._context.submit(command)
         if not accepted and not listing.error:
             advice = "push it, or choose another with --branch"
-            raise HttpError(424, f"{repository.url} has no branch {settings.branch}: {advice}")
+            raise HttpError(424, f"{repository.url} has {tags.describe_missing(settings)}: {advice}")
         reply |= _keys(repository) | {"url": repository.url, "branch": settings.branch}
         if not accepted:
             message = f"cannot read {repository.url}: {listing.error}"
@@ -167,6 +164,19 @@ class FollowsApi:
         port = state.cluster.api.port if state.cluster and state.cluster.api else 0
         webhook = {"webhook_secret": settings.webhook_secret, "webhook_port": port} if changes.webhook else {}
         return render.json_response(reply | webhook | {"routes": stored.routed(given)})
+
+    async def _list_refs(
+        self, old: Follow, repository: GitRepository, settings: FollowSettings
+    ) -> tuple[FollowSettings, Listing]:
+        """Return the settings with the branch or tags that they mean, and the refs. A name keeps its kind."""
+        is_new = old.settings is None or old.settings.branch != settings.branch
+        with_tags = bool(settings.branch) and (is_new or settings.follows_tags)
+        listing = await self._ports().repositories.list_branches(
+            repository, with_default=not settings.branch, with_tags=with_tags
+        )
+        if is_new:
+            settings = replace(settings, follows_tags=tags.names_tags(settings.branch, listing))
+        return replace(settings, branch=settings.branch or listing.default_branch or "main"), listing
 
     async def _retry(self, follow: Follow, changes: _Changes) -> None:
         """Deploy the newest commit again. That is all that a preview takes, or a deployer may ask for."""
@@ -235,6 +245,8 @@ class FollowsApi:
     def _settings(self, old: FollowSettings, changes: _Changes) -> FollowSettings:
         if changes.settings.keys() & {"env", "preview_env"}:
             raise HttpError(400, "env files are no settings: use POST /swarmpy/v1/stacks/{name}/env")
+        if "follows_tags" in changes.settings:
+            raise HttpError(400, "follows_tags is derived: use --branch with a tag or a pattern")
         if "routes" in changes.settings:
             raise HttpError(400, "routes are no settings: use add_routes and remove_routes")
         limits = body.convert(BuildLimits, msgspec.to_builtins(old.limits) | changes.limits)

@@ -6,7 +6,7 @@ from swarmpy.cli.parser.values import BOOL, BYTES, DECIMAL, DURATION, LIST, STRI
 
 _HANDLERS = "swarmpy.features.git.cli.handlers"
 _FOLLOW_FLAGS = (
-    Flag("branch", STRING, "Branch to deploy (default: the repository's default branch)"),
+    Flag("branch", STRING, "Branch, tag, or pattern for tags such as v* (default: the default branch)"),
     Flag("build-cpus", DECIMAL, "CPUs that a build may use (default 2)"),
     Flag("build-memory", BYTES, "Memory that a build may use, if its node can spare it (default 2GiB)"),
     Flag("build-size", BYTES, "Disk space that a build may use, and the size of an image (default 10GiB)"),

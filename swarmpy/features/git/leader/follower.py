@@ -11,7 +11,7 @@ from functools import partial
 
 from swarmpy.features.git.leader.deployment import Deployment, Site
 from swarmpy.features.git.leader.removal import remove_preview, stop_preview
-from swarmpy.features.git.plan import admission, deployment, polls, previews, status
+from swarmpy.features.git.plan import admission, deployment, polls, previews, status, tags
 from swarmpy.features.git.port import TagLookup
 from swarmpy.model.commands import RecordPoll, SettleBuilds, UnfollowStack, UpdateBuild
 from swarmpy.model.errors import ClusterError
@@ -95,10 +95,13 @@ class Follower:
         async with self._polls:
             at = self._leader.now()
             follow = self._leader.state.follows.get(stack)
-            if follow is None or follow.repository is None:
+            if follow is None or follow.repository is None or follow.settings is None:
                 return
-            listing = await self._site.ports.repositories.list_branches(follow.repository)
-            heads = previews.relevant(self._leader.state, follow, listing.heads)
+            listing = await self._site.ports.repositories.list_branches(
+                follow.repository, with_tags=follow.settings.follows_tags
+            )
+            tag, heads = tags.resolve(follow.settings, listing)
+            heads = previews.relevant(self._leader.state, follow, heads)
             last = self._last_polls.get(stack, polls.Poll(follow.polled_at))
             has_tags = not listing.error and polls.needs_tags(at, follow, last)
             answers = await self._look_up_tags(follow) if has_tags else {}
@@ -108,6 +111,7 @@ class Follower:
             stack=stack,
             at=at,
             heads=heads,
+            tag=tag,
             digests=digests,
             error=listing.error,
             registry_error="; ".join(errors) if has_tags else follow.registry_error,

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from swarmpy.features.git.plan import preview_grants, previews, settings, status, variables
+from swarmpy.features.git.plan import preview_grants, previews, settings, status, tags, variables
 from swarmpy.features.stacks.plan import reading
 from swarmpy.features.stacks.plan.releases import execution
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
@@ -16,7 +16,7 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SERVICE, USER
-from swarmpy.model.objects import Build, BuildState, Follow, Release, User
+from swarmpy.model.objects import Build, BuildState, Follow, FollowSettings, Release, User
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.lookup.stacks import owned
@@ -60,10 +60,11 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
             repository = replace(old.repository, **keys)
         return [Put(replace(old, repository=repository), "deploy key")], c.Result(id=old.id)
     settings.check(command.settings)
+    tags.check_gate(state, command.settings)
     has_other_routes = _store_settings(ledger, old, command)
     user = _deployer(state, old.id)
-    new = replace(old, repository=command.repository, settings=command.settings, user_id=user.id, error="")
-    new = replace(new, branch=command.settings.branch, changed_at=now, requested_at=now)
+    new = replace(tags.with_settings(old, command.settings), repository=command.repository, user_id=user.id)
+    new = replace(new, error="", changed_at=now, requested_at=now)
     if not old.branch and reading.is_new(state, old.id):
         new = replace(new, compose_env_files=True)
         ledger.apply(reading.for_first_commit(state, old.id))
@@ -188,13 +189,17 @@ def _record_poll(now: int, state: ClusterState, command: c.RecordPoll) -> Admitt
     follow = state.follows.get(command.stack)
     if follow is None or not follow.branch or command.at < max(follow.changed_at, follow.polled_at):
         return [], c.Result()
-    missing = "" if follow.branch in command.heads else f"it has no branch {follow.branch}"
+    missing = ""
+    if follow.branch not in command.heads:
+        missing = f"it has {tags.describe_missing(follow.settings or FollowSettings(branch=follow.branch))}"
+    elif command.tag:
+        follow = tags.advanced(follow, command.tag, command.heads[follow.branch])
     follow = replace(follow, polled_at=command.at, error=(command.error or missing)[:MAX_REASON_LENGTH])
     follow = replace(follow, registry_error=command.registry_error[:MAX_REASON_LENGTH])
     ledger = Ledger(now, state)
     ledger.apply([Put(follow, "polled")])
     if not follow.error:
-        _build_if_new(ledger, follow, command.heads[follow.branch], command.digests)
+        _build_if_new(ledger, follow, follow.tag_commit or command.heads[follow.branch], command.digests)
         _update_previews(ledger, follow.id, command.heads)
     return ledger.changes, c.Result()
 

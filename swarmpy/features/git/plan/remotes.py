@@ -20,6 +20,8 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
     """A repository's branches, or why it cannot be read. `host_key` may be known even then."""
 
     heads: dict[str, str] = {}
+    tags: dict[str, str] = {}
+    """The tags' commits, if they were asked for."""
     default_branch: str = ""
     host_key: str = ""
     error: str = ""

@@ -180,7 +180,8 @@ def summary(state: ClusterState, follow: Follow) -> str:
         return f"This preview is stopped until 'swarmpy stack follow {origin.id}'."
     if origin.repository is None or not origin.branch:
         return "This preview is being removed."
-    parts = [f"Follows {follow.branch} of {origin.repository.url}."]
+    tag = f" (tag {follow.tag})" if follow.tag else ""
+    parts = [f"Follows {follow.branch}{tag} of {origin.repository.url}."]
     if last := last_build(state, follow.id):
         held = ", and a rollback holds until the next commit" if is_held(state, last) else ""
         if last.head not in ("", last.commit):
