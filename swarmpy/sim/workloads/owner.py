@@ -33,6 +33,7 @@ _COMMITS: tuple[dict[str, str], ...] = ({}, {}, {"job": BAD_JOB}, {"job": BAD_JO
 _ROLLBACK = re.compile(r"swarmpy stack rollback --data --to \d+(?: acme\w*)+")
 _RESTORE = re.compile(r"swarmpy snapshot restore(?: --overwrite| --(?:at|from|node) [\w:-]+)+ (acme\w+)")
 _UNCHANGED = re.compile(r"has not changed|Nothing was changed")
+_CHECKPOINT = re.compile(r"'(swarmpy service restore \w+)' to return to the image and the data of (.*?) UTC")
 _GONE = re.compile(r"snapshot.* (erased|lost)\b", re.IGNORECASE)
 _SNAPSHOT_ID = re.compile(r"\b[Ss]napshot ([0-9a-z]{12,25})\b")
 
@@ -268,13 +269,15 @@ class Owner:
             status = await self._cluster.run_cli(shop.user, f"swarmpy status {shop.name}")
             told = [one.body for one in self._sim.messenger.received[RECEIVER][notified:]]
             self._note_way_to_before_failures(shop, [*others, status.text, *told])
-            restore = f"swarmpy service restore {shop.name}_web"
-            if restore in result.output.text + status.text and self._rng.random() < 0.7:
-                await self._restore_service(shop, restore, code.web)
+            offer = _CHECKPOINT.search(result.output.text + status.text)
+            if offer and self._rng.random() < 0.7:
+                await self._restore_service(shop, offer[1], _ledger_time(f"{offer[2]}Z"))
 
-    async def _restore_service(self, shop: Shop, command: str, image: str) -> None:
+    async def _restore_service(self, shop: Shop, command: str, taken_at: float) -> None:
         """Return to a checkpoint, which has the old version's last row. The failed one's rows are kept."""
-        first = min((at for at, _, one in self._applications.starts if one == image), default=None)
+        own = ((at, image) for at, stack, image in self._applications.starts if stack == shop.name)
+        failed = (at for at, image in own if image.startswith(BAD_WEB) and at > taken_at - CLOCK_ERROR)
+        first = min(failed, default=None)
         if first is None:
             return
         volumes = [f"{shop.name}_{name}" for name in VOLUMES["web"]]
