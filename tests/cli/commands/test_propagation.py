@@ -4,7 +4,6 @@ import pytest
 
 from swarmpy.cli.commands import propagation
 from swarmpy.cli.commands.service.waiting.outcome import OutcomeReporter, outages_first
-from swarmpy.cli.format import task_logs
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client import outage
 from swarmpy.client.api import ApiError, Client
@@ -68,7 +67,10 @@ def test_failure_begins_with_what_nothing_serves_once():
 @pytest.mark.parametrize(("last", "shown"), [("no database", 1), ("syntax error", 2)])
 def test_last_failure_s_log_is_shown_if_it_differs_from_the_first(monkeypatch, last, shown):
     logs = {"t1": "no database", "t5": last}
-    monkeypatch.setattr(task_logs, "last_log_lines", lambda _host, task: [f"Log of {task}:", logs[task]])
+    monkeypatch.setattr(
+        "swarmpy.cli.commands.service.waiting.outcome.last_log_lines",
+        lambda _host, task: [f"Log of {task}:", logs[task]],
+    )
     reports, client = [], Client("unix:///unused")
     reporter = OutcomeReporter(reports.append)
     failing = {"cause": "exit code 1", "summary": "failed"}

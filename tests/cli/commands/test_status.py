@@ -33,7 +33,7 @@ def test_no_answer_is_never_good_news(swarmpy, monkeypatch, error, command):
 def test_a_new_machine_is_told_to_create_a_cluster(swarmpy, monkeypatch, tmp_path):
     host = f"unix://{tmp_path}/none"
     monkeypatch.setattr("swarmpy.features.status.cli.handlers.DEFAULT_HOST", host)
-    monkeypatch.setattr("swarmpy.host.installation.STATE_DIR", tmp_path / "state")
+    monkeypatch.setattr("swarmpy.features.status.cli.handlers.STATE_DIR", tmp_path / "state")
     assert swarmpy("-H", host, "status").out.endswith("Next: sudo swarmpy init\n")
 
 
