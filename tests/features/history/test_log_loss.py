@@ -33,7 +33,8 @@ def test_copies_count_only_for_their_own_hour_and_node():
 @pytest.mark.parametrize("is_terminal", [True, False])
 def test_only_a_person_gets_time_to_interrupt_the_loss(monkeypatch, capsys, command, is_terminal):
     steps = []
-    monkeypatch.setattr(cli.Client, "get", lambda *_, **__: {"lines": 1, "warnings": ["lost\x1b[2J"]})
+    reply = {"lines": 1, "warnings": ["lost\x1b[2J"], "Swarm": {"ControlAvailable": False}}
+    monkeypatch.setattr(cli.Client, "get", lambda *_, **__: reply)
     monkeypatch.setattr(cli.Client, "call", lambda *_, **__: steps.append("request"))
     monkeypatch.setattr(cli.time, "sleep", lambda _: steps.append("pause"))
     monkeypatch.setattr("sys.stderr.isatty", lambda: is_terminal)
