@@ -3,7 +3,9 @@
 import shlex
 
 import pytest
+from msgspec.structs import replace
 
+from swarmpy.state.changes import Put
 from tests.api.clients import docker
 from tests.api.conftest import Rig
 from tests.cli.fake_cluster import NET_A, NET_B
@@ -14,8 +16,12 @@ pytestmark = pytest.mark.docker_cli
 
 @pytest.fixture(autouse=True)
 def recent_engine(rig: Rig) -> None:
-    """The CLI refuses flags that are newer than the Engine's API."""
+    """The CLI refuses flags that are newer than the Engine's API, and the cluster some mounts."""
     rig.engine.api = "1.52"
+    for node in rig.control.current.nodes:
+        rig.control.evolve(
+            [Put(replace(node, description=replace(node.description, engine_version="29.0.0")))]
+        )
 
 
 @pytest.fixture
