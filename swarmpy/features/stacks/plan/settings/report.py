@@ -38,7 +38,7 @@ class Item(NamedTuple):
 def items(settings: StackSettings, specs: Mapping[str, ServiceSpec], *, is_followed: bool) -> list[Item]:
     """Return the settings of a stack whose services have these specs."""
     holders = {route.address: (name, route) for name, spec in specs.items() for route in spec.routes}
-    verb = "follow" if is_followed else "deploy"
+    verb = "follow" if is_followed else "deploy -c FILE"
     found: list[Item] = []
     for address in sorted({*settings.routes, *settings.protections}):
         service, route = holders.get(address, ("", None))
