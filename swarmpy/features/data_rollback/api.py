@@ -94,7 +94,10 @@ class DataRollbackApi:
             Access(state, user).check(manifests, (one for one in chosen.restores if not is_path(one.name)))
         key = self._context.new_id()
         admit = partial(admit_step, self._context.rules())
-        steps = rollback.plan(state.at, state, target, key, admit=admit, run_jobs=params.run_jobs, user=user)
+        restored = choice.without_checkpoints(state, chosen)
+        steps = rollback.plan(
+            state.at, restored, target, key, admit=admit, run_jobs=params.run_jobs, user=user
+        )
         steps = list(choice.with_stopped_jobs(state, target, steps))
         if not dry_run:
             restores = tuple(replace(one, id=key) for one in chosen.restores)

@@ -94,6 +94,7 @@ def test_after_a_job_all_volumes_go_back_to_before_it(shop):
         started = min(task.created_at for task in (await shop.state()).tasks if task.job)
         assert [one["name"] for one in volumes] == ["data", "files"]
         assert max(one["taken_at"] for one in volumes) < timestamp(started + SECOND)
+        assert "service restore" not in str(shop.steps), "that would return one volume to another time"
         writing.cancel()
 
     shop.run(main)

@@ -111,7 +111,8 @@ class Shop(ClusterHarness):
     async def roll_back(self, *, dry_run=False, **fields):
         async def request(context):
             api = DataRollbackApi(context, lambda: self.stage.restic.in_cluster(context.control))
-            return (await api.start("shop", Body(**fields), dry_run=dry_run))[1]
+            self.steps, reply = await api.start("shop", Body(**fields), dry_run=dry_run)
+            return reply
 
         return await self.call(request)
 

@@ -24,6 +24,7 @@ from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.recovery import age
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.plan.volumes.waits import listed
+from swarmpy.state.changes import Delete
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -202,6 +203,16 @@ def _check_node(state: ClusterState, name: str, node_id: str) -> None:
         )
     if not is_active(node):
         raise FailedPrecondition(f"{where}, where no task could start again: set the node to active first")
+
+
+def without_checkpoints(state: ClusterState, chosen: Choice) -> ClusterState:
+    """Return the state without the checkpoints of the volumes that go back, so that no step advises one.
+
+    Restoring it afterwards would leave the stack with volumes of different times.
+    """
+    names = {one.name for one in chosen.restores}
+    outdated = [Delete("checkpoint", one.id) for one in state.checkpoints if names.intersection(one.volumes)]
+    return state.with_changes(outdated) if outdated else state
 
 
 def with_stopped_jobs(state: ClusterState, target: Release, steps: Sequence[Step]) -> Iterator[Step]:
