@@ -238,6 +238,9 @@ def _ways_back(state: ClusterState, scope: SnapshotScope, kept: kept_data.Kept) 
         yield f"a rollback cannot return all of this stack's data: {reason}"
         return
     failure = data.unrepaired_failure(state, scope.stack)
+    if failure is not None and (advice := data.restore_advice(state, failure)):
+        yield f"release {failure.number} has failed: {advice}"
+        return
     if failure is not None and not data.is_undoable(state, failure):
         failure = None
     command = data.undo_command(state, Release(id="", stack=scope.stack, number=scope.release))

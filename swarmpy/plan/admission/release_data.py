@@ -11,17 +11,14 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.snapshots import RELEASE_LABEL
 from swarmpy.model.objects import Release, SnapshotScope
-from swarmpy.model.specs import SECOND, ServiceSpec, compact_json, parse_spec, service_view
+from swarmpy.model.specs import ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.admission import image_references
 from swarmpy.plan.admission.service import normalise
 from swarmpy.plan.releases import history
-from swarmpy.plan.releases.data import is_unscheduled_job
+from swarmpy.plan.releases.data import MAX_LEAD, is_unscheduled_job
 from swarmpy.plan.volumes.checkpoints import image_of
 from swarmpy.plan.volumes.saved import Key, data_of
 from swarmpy.state.cluster_state import ClusterState
-
-MAX_LEAD = 120 * SECOND
-"""A snapshot that is older than its release by more than this belongs to an earlier attempt."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,16 +8,18 @@ from swarmpy.model.images import repository_of
 from swarmpy.model.labels import cron
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import BindSource, Release, ReleaseSpec, Service, Task, Volume
-from swarmpy.model.specs import ServiceSpec, service_view
+from swarmpy.model.specs import SECOND, ServiceSpec, service_view
 from swarmpy.plan.lookup import needs
 from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.releases import coverage, history, specs
 from swarmpy.plan.volumes.data import is_database
-from swarmpy.plan.volumes.saved import Key, data_of, volume_entries
+from swarmpy.plan.volumes.saved import Key, data_of, restore_command, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_DEFAULT_AGE = DAY
 """Data returns to an earlier time than this (ns) only if the user names the release."""
+MAX_LEAD = 120 * SECOND
+"""A snapshot that is older than its release by more than this belongs to an earlier attempt."""
 
 
 def is_unscheduled_job(spec: ServiceSpec) -> bool:
@@ -102,13 +104,55 @@ def unrepaired_failure(state: ClusterState, stack: str, before: int | None = Non
     for item in reversed(history.releases_of(state, stack)):
         if before is not None and item.number >= before:
             continue
-        if (item.data and item.data.phase == "done") or predecessor(state, item) is None:
+        if item.data and item.data.phase == "done":
+            break
+        if predecessor(state, item) is None and (item.state == "succeeded" or not _found_data(state, item)):
             break
         if ran_on_data(state, item):
             if item.state == "succeeded":
                 break
             first = item
     return first
+
+
+def _found_data(state: ClusterState, release: Release) -> bool:
+    """Return whether the release is its stack's first, and began on existing data, as after `stack rm`."""
+    if release.number != 1 or release.source == "existing":
+        return False
+    if _snapshots_before(state, release):
+        return True
+    used = coverage.of_stack(state, release.stack).values()
+    return any(0 < one.since < release.created_at - MAX_LEAD for one in used)
+
+
+def _snapshots_before(state: ClusterState, release: Release) -> dict[Key, str]:
+    """Return by volume the ID of the snapshot before the release, while the cluster state has that."""
+    found: dict[Key, str] = {}
+    wanted = release.stack, release.number
+    for run in sorted(state.snapshots, key=lambda one: one.created_at):
+        is_own = run.precedes_release and run.scope and (run.scope.stack, run.scope.release) == wanted
+        if is_own and run.created_at >= release.created_at - MAX_LEAD:
+            found |= {
+                (one.name, one.node_id): run.id for one in run.volumes if one.taken_at and not one.error
+            }
+    return found
+
+
+def restore_advice(state: ClusterState, release: Release) -> str:
+    """Return how to get the data from before a stack's first release, or "" if there is none.
+
+    No rollback does that, because there is no code to return to.
+    """
+    if state.cluster is None or state.cluster.snapshots is None:
+        return ""
+    if predecessor(state, release) is not None or not _found_data(state, release):
+        return ""
+    found = sorted(_snapshots_before(state, release).items())
+    commands = [f"'{restore_command(state, key, run_id, overwrite=True)}'" for key, run_id in found]
+    goal = f"to get back the data from before release {release.number}"
+    if not commands:
+        return f"{goal}, restore a snapshot of that time in 'swarmpy snapshot ls'"
+    return f"{goal}, run {' and '.join(commands)}"
 
 
 def first_failure(state: ClusterState, release: Release) -> Release:
@@ -153,8 +197,10 @@ def way_back(state: ClusterState, release: Release, now: int = 0) -> str:
     """
     command = undo_command(state, release)
     first = first_failure(state, release)
-    if release.data or not is_undoable(state, first):
+    if release.data:
         return ""
+    if not is_undoable(state, first):
+        return _way_back_without_code(state, first, release, now or state.at)
     members = filter(None, map(state.service_named, history.service_names(state, release.stack)))
     tasks = [task for service in members for task in state.tasks_of(service.id)]
     if first.id != release.id:
@@ -175,6 +221,22 @@ def way_back(state: ClusterState, release: Release, now: int = 0) -> str:
         and may_change_data(state, release)
     ):
         return f"if it has migrated the database, '{command}' brings the data back too"
+    return ""
+
+
+def _way_back_without_code(state: ClusterState, first: Release, release: Release, now: int) -> str:
+    """Return `way_back` for a series of failures that begins with the stack's first release."""
+    if not (advice := restore_advice(state, first)):
+        return ""
+    if first.id != release.id:
+        advice = f"release {first.number} failed earlier, and may have damaged the data: {advice}"
+        if now - first.created_at > MAX_DEFAULT_AGE:
+            advice += "; that data is over a day old"
+        return advice
+    if jobs := ", ".join(jobs_run(state, release)):
+        return f"job {jobs} has run: {advice}"
+    if any(_started_tasks(state, release)) and ran_on_data(state, release):
+        return f"it may have changed the data: {advice}"
     return ""
 
 

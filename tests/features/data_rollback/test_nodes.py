@@ -34,6 +34,7 @@ from swarmpy.plan.restore import restore as restore_state
 from swarmpy.plan.settings.specs import with_routes, with_values
 from swarmpy.ports.audit import current_caller
 from swarmpy.sim.fakes.snapshots.restic import SimRestic
+from swarmpy.state.changes import Delete
 from swarmpy.streams.kept_data import Kept
 from tests.features.data_rollback.shop import HOMES, SERVICES, Shop, slow_commits
 from tests.features.rules import RULES
@@ -596,5 +597,39 @@ def test_a_job_runs_again_after_a_restore_of_its_data_from_before_it(shop, use):
         await shop.submit("shop_migrate", 4, "migrate:4", job=True, **options[use])
         await finish_job()
         assert not await runs_again()
+
+    shop.after_two_releases(scenario)
+
+
+async def remove_stack(shop):
+    shop.is_watching = False
+    for service in list((await shop.state()).services):
+        await send(shop, c.RemoveService(service=service.id))
+    await asyncio.sleep(120)
+
+
+def test_a_first_release_that_fails_on_existing_data_prints_a_restore_from_before_it(shop):
+    async def scenario():
+        await remove_stack(shop)
+        await shop.submit("shop_db", 3, "web:3")
+        first = await fail_a_migration(shop, 3)
+        [command] = re.findall("'(swarmpy snapshot restore .*? data)'", first.reason)
+        await asyncio.sleep(40)
+        last = await fail_a_migration(shop, 4)
+        with pytest.raises(FailedPrecondition, match="is the first") as refusal:
+            await shop.roll_back()
+        state = await shop.state()
+        entries = [VolumeSnapshot(name=one.name, node_id=one.node_id) for one in state.volumes]
+        scope = SnapshotScope(reason="release", stack="shop", release=last.number + 1)
+        before_next = " ".join(_ways_back(state, scope, Kept(volumes=entries)))
+        for text in (last.reason, refusal.value.message, before_next, *fixes(state, state.at)):
+            assert command in text
+            assert "--to" not in text
+        forgotten = state.with_changes([Delete("snapshot", run.id) for run in state.snapshots])
+        assert re.findall("'(swarmpy .*?)'", way_back(forgotten, last)) == ["swarmpy snapshot ls"]
+        await send(shop, c.RemoveService(service=derive_id("shop_migrate")))
+        await shop.restore("data", re.search(r"--at (\w+)", command)[1])
+        assert shop.content()["data"].startswith(shop.written["data"])
+        assert b"<" not in shop.content()["data"]
 
     shop.after_two_releases(scenario)

@@ -15,7 +15,6 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.objects import Release, ReleaseSpec, Service, Snapshot, VolumeRestore
 from swarmpy.model.snapshots import Manifest, ResticSnapshot
 from swarmpy.model.specs import service_view
-from swarmpy.plan.admission.release_data import MAX_LEAD
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.releases import coverage, data, history, specs
@@ -65,10 +64,16 @@ def _default_releases(
     changes = [item for item in releases if item.source != "rollback" and item.changed]
     last = next((item for item in reversed(changes) if _has_run(state, item)), None)
     first = data.first_failure(state, last) if last else None
-    if last is None or first is None or (target := data.predecessor(state, first)) is None:
+    if last is None or first is None:
         raise FailedPrecondition(
             f"no release of stack {releases[-1].stack} has changed an image or run a job: leave out --data, "
             "or return a volume to a time with 'swarmpy snapshot restore'"
+        )
+    if (target := data.predecessor(state, first)) is None:
+        advice = data.restore_advice(state, first)
+        raise FailedPrecondition(
+            f"release {first.number} is the first of stack {first.stack} on record, so there is no earlier "
+            f"code to return to: {advice or "return a volume to a time with 'swarmpy snapshot restore'"}"
         )
     later = [item for item in changes if item.number > last.number]
     undone = [first] if first.id == last.id else [first, last]
@@ -126,7 +131,9 @@ def preceding(manifests: Sequence[ResticSnapshot], release: Release) -> list[Res
     """Return the manifests of the snapshots before the release, oldest first."""
     reason = "replaced" if release.data else "release"
     tags = {f"reason={reason}", f"stack={release.stack}", f"release={release.number}"}
-    found = [one for one in manifests if tags <= set(one.tags) and one.time >= release.created_at - MAX_LEAD]
+    found = [
+        one for one in manifests if tags <= set(one.tags) and one.time >= release.created_at - data.MAX_LEAD
+    ]
     return sorted(found, key=lambda one: one.time)
 
 
@@ -136,7 +143,7 @@ def preceding_runs(state: ClusterState, release: Release) -> list[Snapshot]:
     wanted = release.stack, release.number
     found = [run for run in runs if run.scope and (run.scope.stack, run.scope.release) == wanted]
     return sorted(
-        (run for run in found if run.copy >= release.created_at - MAX_LEAD), key=lambda run: run.copy
+        (run for run in found if run.copy >= release.created_at - data.MAX_LEAD), key=lambda run: run.copy
     )
 
 
