@@ -23,7 +23,7 @@ from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
 from swarmpy.plan.admission import release_data
 from swarmpy.plan.admission.tasks import MAX_IMAGE_VOLUMES, MAX_PATH_LENGTH
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import coverage, data
+from swarmpy.plan.releases import coverage, data, history
 from swarmpy.plan.volume_lifecycle import unmounted
 from swarmpy.plan.volume_lifecycle.image_volumes import running_tasks
 from swarmpy.state.cluster_state import ClusterState
@@ -225,7 +225,7 @@ async def with_snapshot(
     kept = await kept_data.before_release(control, need)
     last = [step for step in steps if step.kind == "service" and step.command][-1]
     notes: list[str] = []
-    if kept.volumes and need.scope.release > 1 and not rollback:
+    if kept.volumes and need.scope.release > history.first_number(state, need.scope.stack) and not rollback:
         notes += _ways_back(await control.read_state(), need.scope, kept)
     reported = replace(last, notes=(*last.notes, *notes), warnings=(*last.warnings, *kept.warnings))
     return [reported if step is last else step for step in steps]

@@ -119,6 +119,8 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     """Whether nodes kill what is about to exhaust their memory."""
     repairs_paused_until: int = 0
     """When the operator's pause of repairs ends (cluster time, ns), or 0. Read it with `plan.pause`."""
+    last_releases: dict[str, int] = {}
+    """The last release number of each removed stack that had data, oldest removal first."""
 
     @property
     def view(self) -> SwarmSpec:

@@ -284,7 +284,10 @@ class View:
         if cluster and (driver := cluster.view.task_defaults.log_driver) and driver.options:
             cluster = replace(cluster, spec=redact_spec(cluster.spec))
         if cluster and state.cluster and state.cluster.snapshots and self._user.role == "deployer":
-            cluster = replace(cluster, snapshots=redacted_settings(state.cluster.snapshots))
+            own = {name: one for name, one in state.cluster.last_releases.items() if name in seen.stacks}
+            cluster = replace(
+                cluster, snapshots=redacted_settings(state.cluster.snapshots), last_releases=own
+            )
             names = {one.name for one in tables["volumes"].rows.values()}
             names.update(one.path for one in tables["bind_sources"].rows.values())
             runs = narrowed_runs(state.snapshots, seen.stacks, names)

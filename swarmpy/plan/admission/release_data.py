@@ -50,10 +50,11 @@ def need(state: ClusterState, commands: Iterable[AnyCommand], *, rollback: bool 
         for key, users in data.items():
             if is_unscheduled_job(spec) or spec.name in writers(state, key[0], users):
                 required.setdefault(key, set()).add(spec.name)
-    last = history.latest(state, stack)
-    number = (
-        last.number if last else bool(members)
-    ) + 1  # a stack without history is first recorded as it is
+    number = history.first_number(state, stack)
+    if last := history.latest(state, stack):
+        number = last.number + 1
+    elif members:  # a stack without history is first recorded as it is
+        number += 1
     scope = SnapshotScope(reason="release", stack=stack, volumes=tuple(data), release=number if stack else 0)
     return Need(scope, required, rollback) if data else None
 

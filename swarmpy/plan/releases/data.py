@@ -117,7 +117,7 @@ def unrepaired_failure(state: ClusterState, stack: str, before: int | None = Non
 
 def _found_data(state: ClusterState, release: Release) -> bool:
     """Return whether the release is its stack's first, and began on existing data, as after `stack rm`."""
-    if release.number != 1 or release.source == "existing":
+    if release.number != history.first_number(state, release.stack) or release.source == "existing":
         return False
     if _snapshots_before(state, release):
         return True

@@ -39,6 +39,11 @@ def latest(state: ClusterState, stack: str) -> Release | None:
     return next(reversed(releases_of(state, stack)), None)
 
 
+def first_number(state: ClusterState, stack: str) -> int:
+    """Return the number of a stack's first release. It follows the last of a removed stack of that name."""
+    return (state.cluster.last_releases.get(stack, 0) if state.cluster else 0) + 1
+
+
 def author_of(state: ClusterState, caller: Caller | None) -> str:
     """Return the name of a cluster's user, USER@NODE for a local one, or "" if the caller is unknown."""
     if caller is not None and caller.user_id:

@@ -19,7 +19,7 @@ from swarmpy.features.stacks.plan.releases.problems import release_problems
 from swarmpy.features.stacks.streams import _ways_back
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.ids import derive_id
 from swarmpy.model.labels import dependencies, routes
 from swarmpy.model.lifecycle import Role
@@ -631,5 +631,19 @@ def test_a_first_release_that_fails_on_existing_data_prints_a_restore_from_befor
         await shop.restore("data", re.search(r"--at (\w+)", command)[1])
         assert shop.content()["data"].startswith(shop.written["data"])
         assert b"<" not in shop.content()["data"]
+
+    shop.after_two_releases(scenario)
+
+
+def test_a_rollback_that_was_printed_before_stack_rm_restores_no_later_data(shop):
+    async def scenario():
+        await remove_stack(shop)
+        await shop.deploy(3)
+        await shop.deploy(4)
+        with pytest.raises(NotFound, match="stack shop has no release 1"):
+            await shop.roll_back(to=1)
+        first, _ = history.releases_of(await shop.state(), "shop")
+        await shop.roll_back(to=first.number)
+        assert (await shop.ended()).state == "succeeded"
 
     shop.after_two_releases(scenario)

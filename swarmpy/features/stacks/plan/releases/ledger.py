@@ -44,7 +44,7 @@ class Ledger:
         return derive_id(str(self.state.version), stack, str(number))
 
     def close_latest(self, stack: str) -> int:
-        """End the current release before the stack changes, and return its number, or 0.
+        """End the current release before the stack changes, and return the number that the next one follows.
 
         A stack without history is recorded as it is. A failed release whose services have recovered since
         counts as successful.
@@ -52,9 +52,10 @@ class Ledger:
         if stack not in self.state.stack_settings:  # its migration needs releases that may expire
             self.apply(stored.put(self.state, stored.of(self.state, stack)))
         if (last := history.latest(self.state, stack)) is None:
+            number = history.first_number(self.state, stack)
             if not (found := self.stack_specs(stack)):
-                return 0
-            first = Release(id=self.new_id(stack, 1), stack=stack, number=1, source="existing")
+                return number - 1
+            first = Release(id=self.new_id(stack, number), stack=stack, number=number, source="existing")
             last = self.store_specs(replace(first, applied_at=self.now), found)
         if (finished := run_once.finished_services(self.state, last)) is not None:
             last = self.put(replace(last, finished=finished))

@@ -9,15 +9,20 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Release, RouteCheck, Service
+from swarmpy.model.specs import service_view
 from swarmpy.plan.diagnostics import release_outcome
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.volumes.mounts import record_of
+from swarmpy.plan.volumes.saved import data_of
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
 RECORDED = (c.CreateService, c.UpdateService, c.RemoveService, c.ReviseFile)
 """Autoscaling, restarts and runs of a job are not among them."""
+MAX_LAST_RELEASES = 256
+"""How many removed stacks keep their last release number."""
 
 
 def record(now: int, state: ClusterState, changes: list[Change], caller: Caller | None) -> list[Change]:
@@ -33,12 +38,35 @@ def record(now: int, state: ClusterState, changes: list[Change], caller: Caller 
     for stack, release in opened.items():
         if not any(history.stack_of(item) == stack for item in ledger.state.services.rows.values()):
             _check_not_mixed(state, stack)
+            ledger.apply(_keep_last_number(ledger.state, stack))
             ledger.apply(history.drop(ledger.state, stack, history.releases_of(ledger.state, stack), set()))
             ledger.apply(stored.after_removal(ledger.state, stack))
         elif release is not None:
             is_update = any(_is_update(state, ledger.state, name) for name in changed[stack])
             _store(ledger, _judged(ledger, release, changed[stack]) if is_update else release, changed[stack])
     return ledger.changes
+
+
+def _keep_last_number(state: ClusterState, stack: str) -> list[Change]:
+    """Let a new stack of this name continue the numbering, if a rollback with data may have been printed.
+
+    Its `--to` would otherwise name a release of the new stack, and so other data.
+    """
+    cluster = state.cluster
+    releases = history.releases_of(state, stack)
+    if cluster is None or cluster.snapshots is None or not releases or not gate_is_open(state):
+        return []
+    kept = {spec.id: spec for one in releases for spec in history.specs_of(state, one).values()}.values()
+    has_data = (
+        any(run.scope and run.scope.stack == stack for run in state.snapshots)
+        or data_of(state, {spec.name for spec in kept})
+        or any(service_view(specs.text_of(spec)).task_template.container.mounts for spec in kept)
+    )
+    if releases[-1].number == 1 or not has_data:
+        return []
+    others = [item for item in cluster.last_releases.items() if item[0] != stack]
+    numbers = dict([*others, (stack, releases[-1].number)][-MAX_LAST_RELEASES:])
+    return [Put(replace(cluster, last_releases=numbers), "stack removed")]
 
 
 def changed_services(before: ClusterState, changes: list[Change]) -> dict[str, set[str]]:
