@@ -29,6 +29,7 @@ from swarmpy.plan.access.names import contested
 from swarmpy.plan.access.ownership import Owner, name_pattern, specs_of, stack_of
 from swarmpy.plan.constraints import node_matches
 from swarmpy.plan.images import find, find_by_id
+from swarmpy.plan.lookup.grants import port_grant
 from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_plain, requested_volume
 
@@ -432,14 +433,6 @@ def _objection_to_port(spec: service.ServiceSpec, target: int, protocol: str) ->
             f"and give the route port={target}"
         )
     return "would open it to anyone who can reach a node: services reach each other by name without it"
-
-
-def port_grant(port: service.Port) -> Grant:
-    """Return the grant that covers a published port. One that the cluster chooses has the number 0."""
-    value = str(port.published_port)
-    if port.protocol.lower() not in ("", "tcp"):
-        value += f"/{port.protocol.lower()}"
-    return Grant("host-port" if port.publish_mode.lower() == "host" else "port", value)
 
 
 def needs_grant(port: service.Port) -> bool:

@@ -6,16 +6,15 @@ label, so they belong to the stack with the longest name that is their prefix, u
 
 import re
 from collections.abc import Iterator
-from contextlib import suppress
 from fnmatch import fnmatchcase
 from functools import cached_property
 
-from swarmpy.model import grants
 from swarmpy.model.grants import Grant
 from swarmpy.model.images import pushed_id, repository_of
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Image, Network, Service, StoredFile, User
 from swarmpy.model.specs import Mount, ServiceSpec, service_view
+from swarmpy.plan.lookup.grants import granted_to
 from swarmpy.plan.volumes.mounts import NamedVolume, is_plain, requested_volume
 from swarmpy.state.cluster_state import ClusterState
 
@@ -41,18 +40,6 @@ def name_pattern(template: str, service: str) -> str | None:
     """
     pattern = _ASSIGNED_FIELD.sub("*", _SERVICE_NAME.sub(lambda _: service, template))
     return None if "{{" in pattern else pattern
-
-
-def granted_to(state: ClusterState, stack: str) -> list[Grant]:
-    """Return a stack's grants. One that only a later version knows allows nothing."""
-    stored = state.grants.get(stack)
-    if stored is None:
-        return []
-    found = []
-    for text in stored.grants:
-        with suppress(ValueError):
-            found.append(grants.parse(text))
-    return found
 
 
 def _overlap(one: str, other: str) -> bool:

@@ -49,12 +49,13 @@ from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
 from swarmpy.plan.orchestrator.probe_history import has_regressed
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
 from swarmpy.plan.orchestrator.update_failures import PAUSED, is_updating, note_rollback
+from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.plan.admission.http_routes import check_service
-lazy from swarmpy.plan.releases import history
 lazy from swarmpy.plan.releases import specs as release_specs
+lazy from swarmpy.plan.releases.route_protection import without_bypasses
 lazy from swarmpy.plan.settings import specs as settings
 
 UNFINISHED_UPDATE_STATES = frozenset({"updating", "paused"})
@@ -237,6 +238,7 @@ def _with_stack_settings(state: ClusterState, service: Service) -> Service:
     releases = reversed(history.releases_of(state, stack))
     earlier = next((one.settings for one in releases if key in one.specs), None)
     text = settings.restored(state, service, service.previous_spec, earlier)
+    text = without_bypasses(state, service, text)
     if text != service.previous_spec and changes_endpoint(service.previous_spec, text):
         service = replace(service, previous_spec_version=_next_spec_version(state, service))
     return replace(service, previous_spec=text)

@@ -6,10 +6,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from msgspec.structs import replace
 
 from swarmpy.model.commands import AnyCommand
-from swarmpy.model.labels.routes import OFF, Route, serving
+from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.labels.routes import NOT_HTTP, OFF, Route, serving
 from swarmpy.model.objects import Service
-from swarmpy.model.specs import Port, ServiceSpec, service_view
+from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.declaration import Admitted
+from swarmpy.plan.lookup.grants import granted_to, port_grant
 from swarmpy.plan.releases import history, specs
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -99,6 +101,32 @@ def bypassed_route(spec: ServiceSpec, port: Port, default_port: int = 0) -> Rout
         if is_target and route.is_protected and not route.redirect:
             return route
     return None
+
+
+def exposed_route(state: ClusterState, spec: ServiceSpec, port: Port) -> Route | None:
+    """Return the protected route that the port bypasses, unless the port has a `host_ip` or a grant."""
+    route = bypassed_route(spec, port)
+    if route is None or port.host_ip or (not route.port and port.target_port in NOT_HTTP):
+        return None
+    grants = granted_to(state, spec.labels.get(NAMESPACE_LABEL, ""))
+    return None if any(grant.covers(port_grant(port)) for grant in grants) else route
+
+
+def without_bypasses(state: ClusterState, service: Service, text: str) -> str:
+    """Return an earlier spec of a service without the ports that it would reopen past a protected route."""
+    view = service_view(text)
+    open_now = {(port.published_port, port.target_port) for port in service.view.ports if not port.host_ip}
+    closed = {
+        index
+        for index, port in enumerate(view.ports)
+        if (port.published_port, port.target_port) not in open_now and exposed_route(state, view, port)
+    }
+    if not closed:
+        return text
+    spec = parse_spec(text)
+    ports = spec["EndpointSpec"]["Ports"]
+    spec["EndpointSpec"]["Ports"] = [port for index, port in enumerate(ports) if index not in closed]
+    return compact_json(spec)
 
 
 def _other_losses(old: Route, new: Route) -> Iterator[str]:

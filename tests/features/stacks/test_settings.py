@@ -181,3 +181,16 @@ async def test_a_route_outside_any_stack_has_no_settings(rig, run):
     await run("service", "update", "-d", "--route-add", f"a.test,{LOCAL}", "web")
     await run("service", "rollback", "-d", "web")
     assert (label(rig, "web"), len(rig.control.current.stack_settings)) == ("a.test", 0)
+
+
+@pytest.mark.parametrize("granted", [False, True])
+async def test_a_service_rollback_reopens_no_port_that_bypasses_a_protection(rig, run, granted):
+    await run(text=PLAIN.replace("'8080:80'", "'8080:80', '2222:22'"))
+    change = ("--route-add", f"a.test,port=80,{LOCAL}", "--publish-rm", "80", "--publish-rm", "22")
+    await run("service", "update", "-d", *change, "shop_web")
+    if granted:
+        await run("grant", "add", "shop", "port=8080")
+    output = await run("service", "rollback", "-d", "shop_web")
+    ports = {port.published_port for port in rig.control.current.service_named("shop_web").view.ports}
+    assert (ports, label(rig)) == ({2222, 8080} if granted else {2222}, f"a.test,{LOCAL}")
+    assert ("port 8080 is not published" in output) != granted

@@ -10,7 +10,7 @@ from swarmpy.model.commands import UpdateGrants
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import Follow, StackGrants
 from swarmpy.plan.access.fields import Need
-from swarmpy.plan.access.ownership import granted_to
+from swarmpy.plan.lookup.grants import granted_to
 from swarmpy.state.cluster_state import ClusterState
 
 COMMON_KINDS = ("capability", "image", "log-driver", "managers", "replicas", "sysctl", "ulimit")

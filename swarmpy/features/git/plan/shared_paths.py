@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 from swarmpy.model.grants import is_in_checkout
 from swarmpy.model.project_mounts import below
-from swarmpy.plan.access.ownership import granted_to
+from swarmpy.plan.lookup.grants import granted_to
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.problem_types import Facts, Problem
 from swarmpy.plan.releases.history import stack_of

@@ -5,25 +5,18 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from swarmpy.model.commands import AnyCommand
-from swarmpy.model.labels.routes import NOT_HTTP
 from swarmpy.model.objects import Service
-from swarmpy.plan.access.fields import port_grant
-from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.declaration import Admitted
 from swarmpy.plan.problem_types import Facts, Problem
 from swarmpy.plan.problems.risks import of_service
-from swarmpy.plan.releases.history import stack_of
-from swarmpy.plan.releases.route_protection import bypassed_route, changed_services
+from swarmpy.plan.releases.route_protection import changed_services, exposed_route
 from swarmpy.state.cluster_state import ClusterState
 
 
 def _open_ports(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
     """Yield a description and a fix for each such port, unless it has a `host_ip` or a grant."""
     for port in service.view.ports:
-        route = bypassed_route(service.view, port)
-        if route is None or port.host_ip or (not route.port and port.target_port in NOT_HTTP):
-            continue
-        if not Owner(state, stack_of(service)).has_grant(port_grant(port)):
+        if route := exposed_route(state, service.view, port):
             number = port.published_port or port.target_port
             yield (
                 f"port {number} is open to everyone, and bypasses the protection of route {route.address}",

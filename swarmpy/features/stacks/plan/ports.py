@@ -4,8 +4,9 @@ from dataclasses import replace
 
 from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, Remarks, Stack
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
-from swarmpy.plan.access.fields import database_listener, port_grant, private_listener
+from swarmpy.plan.access.fields import database_listener, private_listener
 from swarmpy.plan.access.ownership import Owner, specs_of
+from swarmpy.plan.lookup.grants import port_grant
 from swarmpy.plan.lookup.routes import cluster_settings
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.releases.route_protection import bypassed_route

@@ -18,6 +18,7 @@ from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.declaration import Admitted
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.releases import history
+from swarmpy.plan.releases.route_protection import exposed_route, without_bypasses
 from swarmpy.plan.settings import specs
 from swarmpy.plan.settings.routes import protections, with_options
 from swarmpy.state.cluster_state import ClusterState
@@ -99,7 +100,10 @@ def _roll_back(
 ) -> tuple[StackSettings, Admitted, list[str]]:
     """Admission gives a previous spec the settings, but not that of a checkpoint."""
     if command.checkpoint:
-        command = replace(command, spec=specs.restored(state, old, command.spec))
+        wanted = command.spec
+        command = replace(command, spec=without_bypasses(state, old, specs.restored(state, old, wanted)))
+    else:
+        wanted = old.requested.previous_spec or old.spec
     admitted = inner(command)
     after = state.with_changes(admitted[0], at=now)
     view = after.services[old.id].requested.view
@@ -113,4 +117,10 @@ def _roll_back(
     shown = replace(settings, declared={old.name: declared})
     found = report.items(shown, {old.name: view}, is_followed=is_followed(state, settings.id))
     notes = [*report.returned_values(old.requested.view, view), *report.notes(old.name, [], found)]
+    notes += (
+        f"port {port.published_port or port.target_port} is not published, as it would bypass the "
+        f"protection of route {route.address}"
+        for port in service_view(wanted).ports
+        if port not in view.ports and (route := exposed_route(state, view, port))
+    )
     return settings, admitted, notes
