@@ -56,6 +56,10 @@ def check_own_ports(state: ClusterState, spec: ServiceSpec) -> None:
         if port.published_port in numbers and (port.protocol or "tcp") == "tcp":
             is_target = any(route.port in (0, port.target_port) for route in spec.routes)
             advice = f", and make sure that the route has port={port.target_port}" if is_target else ""
+            running = state.service_named(spec.name)
+            if running is not None and port in running.view.ports:
+                command = f"swarmpy service update --publish-rm {port.target_port} {spec.name}"
+                advice += f". It is open now: '{command}' closes it"
             raise InvalidArgument(
                 f"port {port.published_port} cannot both serve routes and be published by service "
                 f"{spec.name}: its routes answer there, so remove it from `ports` or --publish{advice}"

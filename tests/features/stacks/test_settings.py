@@ -194,3 +194,13 @@ async def test_a_service_rollback_reopens_no_port_that_bypasses_a_protection(rig
     ports = {port.published_port for port in rig.control.current.service_named("shop_web").view.ports}
     assert (ports, label(rig)) == ({2222, 8080} if granted else {2222}, f"a.test,{LOCAL}")
     assert ("port 8080 is not published" in output) != granted
+
+
+async def test_a_route_for_a_service_that_publishes_port_80_names_the_way_on(rig, run):
+    text = PLAIN.replace("8080:80", "80:8000")
+    await run(text=text)
+    output = await run("--route", "web=a.test", text=text, code=1)
+    [advice] = re.findall("'swarmpy (service update .*?)'", " ".join(output.split()))
+    await run(*advice.split(), "-d")
+    await run("--route", "web=a.test", text=text)
+    assert [route.port for route in rig.control.current.service_named("shop_web").view.routes] == [8000]
