@@ -6,8 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from swarmpy.adapters.disk import FileDisk
+from swarmpy.adapters.volumes import copies
 from swarmpy.features.addresses.agent import journal
-from swarmpy.features.checkpoints.adapter import copies
+from swarmpy.features.checkpoints.adapter.exchange import DirectoryExchange
 from swarmpy.features.history.adapter.logs import FileLogs
 from swarmpy.features.history.adapter.records import SqliteRecords
 from swarmpy.features.history.plan.records import unpack
@@ -56,9 +57,12 @@ async def test_the_checkpoint_on_disk_is_the_one_in_the_state(files, state):
     [checkpoint] = state.checkpoints
     assert (checkpoint.service, checkpoint.volumes, checkpoint.phase) == ("wiki", ("wiki",), "kept")
     volume = LocalVolume(name="wiki", mountpoint=str(files / "wiki/_data"))
-    record = await copies.DirectoryCopies(None, ()).read(volume)
+    exchange, copy = DirectoryExchange(None, ()), files / "wiki" / copies.DIRECTORY
+    assert await exchange.old_number(volume) == checkpoint.number
+    await exchange.adopt_old(volume)
+    record = copies.read_record(copy)
     assert (record.number, record.state) == (checkpoint.number, "complete")
-    assert (files / "wiki" / copies.DIRECTORY / "versions").read_text() == "1\n"
+    assert (copy / "_data/versions").read_text() == "1\n"
 
 
 def test_the_agent_remembers_its_floating_address(files, state):
