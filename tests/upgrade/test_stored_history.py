@@ -1,5 +1,6 @@
 """The history, the checkpoint and the addresses' journal that releases since 0.5.0 wrote are understood."""
 
+import shutil
 import subprocess
 from types import SimpleNamespace
 
@@ -59,6 +60,7 @@ async def test_the_checkpoint_on_disk_is_the_one_in_the_state(files, state):
     volume = LocalVolume(name="wiki", mountpoint=str(files / "wiki/_data"))
     exchange, copy = DirectoryExchange(None, ()), files / "wiki" / copies.DIRECTORY
     assert await exchange.old_number(volume) == checkpoint.number
+    shutil.rmtree(copy, ignore_errors=True)  # as the agent does with the copy of a later snapshot
     await exchange.adopt_old(volume)
     record = copies.read_record(copy)
     assert (record.number, record.state) == (checkpoint.number, "complete")
