@@ -5,6 +5,7 @@ import re
 import shlex
 import sqlite3
 import subprocess
+import time
 from contextlib import closing
 
 import pytest
@@ -37,6 +38,7 @@ class Project:
         self.folder = root / "project"
         self.bound = root / "srv"
         self.mounts = mounts
+        self.others = {}
         for path in (self.folder / "data", self.folder / "logs", self.bound):
             path.mkdir(parents=True)
         token = cluster.swarmpy("user", "create", name, "--role=deployer", f"--stack={name}").stdout.strip()
@@ -59,7 +61,7 @@ class Project:
         options = {"type": "none", "o": "bind", "device": str(self.bound)}
         file = self.folder / "compose.yaml"
         volumes = {"uploads": {}, "db": {"driver_opts": options}}
-        file.write_text(json.dumps({"services": services, "volumes": volumes}))
+        file.write_text(json.dumps({"services": services | self.others, "volumes": volumes}))
         return self.run(f"stack deploy -c {file} {self.name}", code)
 
     def lines(self, target):
@@ -154,3 +156,35 @@ def test_a_lost_nodes_bound_volume_returns_in_the_same_folder_of_another_node(tm
         print(cluster.swarmpy("snapshot", "restore", "--from", "w1", "db", seconds=120).stderr)
         assert cluster.exec_on("m1", "cat", "/run/db/table").stdout == "rows\n"
         assert cluster.swarmpy("exec", "db", "cat", "/db/table").stdout == "rows\n"
+
+
+def test_a_snapshot_skips_the_stack_while_its_rollback_is_stalled(pair, tmp_path):
+    mail = Project(pair, "mail", tmp_path, ["db:/db"])
+    pair.swarmpy("grant", "add", "mail", "managers")
+    on_manager = PLACE | {"placement": {"constraints": ["node.hostname==m1"]}}
+    files = {"image": WEB_1, "stop_signal": "SIGKILL", "volumes": ["uploads:/uploads"], "deploy": on_manager}
+    mail.others["files"] = files | {"command": ["sh", "-c", "touch /uploads/one; exec sleep 9999"]}
+    mail.deploy()
+    rows = [mail.bound / f"row{number}" for number in range(3000)]
+    for path in rows:
+        path.write_text("early")
+    mail.deploy("migrated")
+    for path in rows:
+        path.write_text("late")
+
+    command = mail.user.command("stack", "rollback", "--data", "--to", "1", "mail")
+    with subprocess.Popen(command) as rollback:
+        while rollback.poll() is None and not is_any_early(rows[::100]):
+            time.sleep(0.01)
+        pair.kill("w1", "daemon")
+        taken = pair.swarmpy("snapshot", "create", "--stack", "mail", check=False, seconds=120)
+        pair.start("w1", "daemon")
+    assert re.search("mail_uploads.*a rollback is replacing", taken.stdout + taken.stderr)
+    assert {path.read_text() for path in rows} == {"early"}
+
+
+def is_any_early(paths):
+    try:
+        return any(path.read_text() == "early" for path in paths)
+    except FileNotFoundError:  # it is being replaced
+        return True
