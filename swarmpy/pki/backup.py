@@ -52,6 +52,8 @@ class Cost:
 
 
 DEFAULT_COST = Cost()
+LEAST_COST = Cost(1, 1, 1)
+"""For a random passphrase that swarmpy generated, which needs no stretching."""
 
 
 def encrypt(plaintext: Data, passphrase: str, salt: bytes, cost: Cost = DEFAULT_COST) -> bytearray:

@@ -35,9 +35,11 @@ class Backup:
     state: ClusterState
 
 
-def write(state: ClusterState, now: int, passphrase: str, salt: bytes) -> bytearray:
+def write(
+    state: ClusterState, now: int, passphrase: str, salt: bytes, cost: backup.Cost = backup.DEFAULT_COST
+) -> bytearray:
     """Return the backup file for `state`."""
-    return backup.encrypt(encode(state, Manifest(now, __version__)), passphrase, salt)
+    return backup.encrypt(encode(state, Manifest(now, __version__)), passphrase, salt, cost)
 
 
 def read(data: Data, passphrase: str) -> Backup:

@@ -6,14 +6,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
-from cryptography.hazmat.primitives.poly1305 import Poly1305
 from msgspec.json import encode
 
 from swarmpy.features.history.adapter.chunks import _zstd
-from swarmpy.features.snapshots.adapter.restic.keys import MasterKey, _aes_ctr
+from swarmpy.features.snapshots.adapter.restic.keys import MasterKey
 
 Tree = Mapping[str, "bytes | Tree"]
-POLYNOMIAL = "25b468838dcb75"
 COMPRESSED = {"data": b"\2", "tree": b"\3"}
 """The types of the entries in a pack's header."""
 
@@ -31,14 +29,13 @@ class RepositoryWriter:
 
     def __init__(self, folders: Sequence[Path], password: str, at: int) -> None:
         self._folders = folders
-        self._key, self._mac_k, self._mac_r = os.urandom(32), os.urandom(16), os.urandom(16)
+        keys = MasterKey.generate()
+        self._seal = keys.seal
         self._blobs: set[str] = set()
         self._packs: list[object] = []
         self._at = at
-        keys = MasterKey(encode({"mac": {"k": self._mac_k, "r": self._mac_r}, "encrypt": self._key}))
         self._store("keys", keys.key_file(password))
-        config = {"version": 2, "id": os.urandom(32).hex(), "chunker_polynomial": POLYNOMIAL}
-        self._write("config", self._seal(encode(config)))
+        self._write("config", keys.config_file(2))
 
     def snapshot(self, at: int, host: str, tags: Iterable[str], tree: Tree) -> str:
         """Store a snapshot, and return its ID."""
@@ -85,12 +82,6 @@ class RepositoryWriter:
 
     def _document(self, kind: str, value: object) -> str:
         return self._store(kind, self._seal(b"\2" + _zstd.compress(encode(value), 1)))
-
-    def _seal(self, data: bytes) -> bytes:
-        nonce = os.urandom(16)
-        sealed = _aes_ctr(self._key, nonce, data)
-        one_time_key = self._mac_r + _aes_ctr(self._mac_k, nonce, bytes(16))
-        return nonce + sealed + Poly1305.generate_tag(one_time_key, sealed)
 
     def _store(self, kind: str, content: bytes) -> str:
         key = _hash(content)

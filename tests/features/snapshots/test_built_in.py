@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.adapter.files import DirectoryFiles
-from swarmpy.features.snapshots.adapter.restic import process
+from swarmpy.features.snapshots.adapter.restic import keys, process
 from swarmpy.features.snapshots.leader import departures
 from swarmpy.features.snapshots.plan import placement
 from swarmpy.features.snapshots.plan.store_problems import erased, store_risks
@@ -477,6 +477,8 @@ async def test_with_real_restic(version, tmp_path, monkeypatch):
         await restic.identify(rig.storage)
     assert "127.0.0.1" not in str(missing.value)
     await restic.init(rig.storage)
+    with pytest.raises(ResticError, match="already has a key"):
+        await restic.init(rig.storage)
     await write_file(restic, rig.storage, "file", b"manifest", "ours", (TAG,))
     first = await nodes.save(rig.storage)
     (nodes.data / "file").write_bytes(content := os.urandom(100_000))
@@ -498,6 +500,32 @@ async def test_with_real_restic(version, tmp_path, monkeypatch):
     ]
     env = {"PATH": process.PATH, "RESTIC_PASSWORD": within(rig.storage, OWN).password}
     assert subprocess.check_output([*command, "/_data/file"], env=env) == content
+    config = json.loads(subprocess.check_output([*command[:-2], "cat", "config"], env=env))
+    assert config["version"] == 2
+    assert config["id"] != await restic.identify(rig.storage)
+    assert await restic.master_key(within(rig.storage, OWN)) != await restic.master_key(rig.storage)
     rig.set_state("w2", NodeState.DOWN)
     with pytest.raises(ResticError, match="cannot be reached"):
         await restic.identify(within(rig.storage, OWN))
+
+
+@pytest.mark.parametrize(("release", "version"), [("0.12.1", 1), ("0.13.0", 1), ("0.14.0", 2), ("1.0.0", 2)])
+async def test_a_repository_has_the_format_of_the_installed_restic(release, version, tmp_path, monkeypatch):
+    (tmp_path / "restic").write_text(f"#!/bin/sh\necho restic {release} compiled with go1.19.8\n")
+    (tmp_path / "restic").chmod(0o700)
+    monkeypatch.setattr(process, "PATH", str(tmp_path))
+    assert await process.repository_version() == version
+
+
+def test_only_irreducible_polynomials_are_chosen(monkeypatch):
+    """Trial division is the oracle, at a degree where that is quick."""
+
+    def divides(divisor, rest):
+        while rest.bit_length() >= divisor.bit_length():
+            rest ^= divisor << rest.bit_length() - divisor.bit_length()
+        return not rest
+
+    assert len({keys.random_polynomial() for _ in range(3)}) == 3
+    monkeypatch.setattr(keys, "_DEGREE", 11)
+    for candidate in range(1 << 11, 1 << 12):
+        assert keys.is_irreducible(candidate) != any(divides(one, candidate) for one in range(2, 1 << 6))

@@ -17,7 +17,7 @@ from swarmpy.features.snapshots.streams.repository import manifests, tolerant_li
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Blob, Image, Repository
 from swarmpy.model.snapshots import SHORT_ID_LENGTH, SavedCluster
-from swarmpy.pki.backup import BackupError
+from swarmpy.pki.backup import DEFAULT_COST, LEAST_COST, BackupError
 from swarmpy.plan import images
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams import backup_file
@@ -50,7 +50,8 @@ async def save_cluster(
     """Store the state and then the images. Returns the restic IDs, and the errors of images that are
     missing or do not fit, which must not keep the rest from being stored.
     """
-    data = await asyncio.to_thread(backup_file.write, state, now, _passphrase(repository), salt)
+    cost = LEAST_COST if repository.is_built_in else DEFAULT_COST
+    data = await asyncio.to_thread(backup_file.write, state, now, _passphrase(repository), salt, cost)
     saved = [await write_file(restic, repository, STATE_FILE, bytes(data), host, tags)]
     needed = images_in_use(state)
     stored = blobs.digests() if blobs else set()

@@ -13,6 +13,8 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
+from swarmpy.features.snapshots.adapter.restic.keys import MasterKey
+from swarmpy.features.snapshots.adapter.restic.process import repository_version
 from swarmpy.features.snapshots.adapter.restic.rclone import LISTING_TYPE, USER, Server
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.snapshots.streams.store import NodeStore, Session
@@ -40,14 +42,22 @@ async def exists(store: NodeStore | None, repository: Repository) -> bool:
         return await session.read(_directory(repository), "config") is not None
 
 
-async def replace_keys(store: NodeStore | None, repository: Repository, key_file: bytes) -> None:
-    """Make this a repository's only key. restic's own costs each command half a second of stretching."""
+async def create(store: NodeStore | None, repository: Repository) -> tuple[bytes, MasterKey]:
+    """Create a repository, and return its `config` and its keys.
+
+    `restic init` would take seconds to calibrate and apply a key derivation that a random password does not
+    need, and every later command would repeat that derivation.
+    """
     directory = _directory(repository)
+    key = MasterKey.generate()
+    key_file = key.key_file(repository.password)
+    config = key.config_file(await repository_version())
     async with _required(store).session() as session:
-        former = await session.list(directory, "keys/")
+        if await session.list(directory, "keys/") or await session.read(directory, "config") is not None:
+            raise ResticError(f"cannot create {repository.location}: it already has a key or a config file")
         await session.write(directory, f"keys/{hashlib.sha256(key_file).hexdigest()}", key_file)
-        for name in former:
-            await session.remove(directory, name)
+        await session.write(directory, "config", config)
+    return config, key
 
 
 class _Front:

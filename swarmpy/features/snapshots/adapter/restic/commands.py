@@ -17,7 +17,6 @@ import msgspec
 
 from swarmpy.features.snapshots.adapter.restic import built_in, exact, extras
 from swarmpy.features.snapshots.adapter.restic.gateway import RcloneGateway
-from swarmpy.features.snapshots.adapter.restic.keys import MasterKey
 from swarmpy.features.snapshots.adapter.restic.process import (
     LockedError,
     Process,
@@ -177,13 +176,13 @@ class ResticCommands:
 
     async def init(self, repository: Repository) -> None:
         """Create the repository. A path's parent must exist, since it is usually a mount point."""
+        if repository.is_built_in:
+            await built_in.create(self._store, repository)
+            return
         parent = Path(repository.location).parent
         if parent.is_absolute() and not await asyncio.to_thread(os.path.isdir, parent):
             raise ResticError(f"{parent} does not exist: mount the storage there, on every node")
         await self._output(repository, "init", limit=ANSWER_TIMEOUT)
-        if repository.is_built_in:
-            key = MasterKey(await self.master_key(repository))
-            await built_in.replace_keys(self._store, repository, key.key_file(repository.password))
 
     async def is_local(self, repository: Repository) -> bool:
         """Return whether the location is a path on anything but a network file system."""

@@ -257,6 +257,10 @@ class RcloneGateway:
         repository = within(grant.storage, grant.directory)
         if (config := await server.read(path)) is None and not grant.restore:
             await damage.set_aside_unused_keys(server, grant.directory)
+            if repository.is_built_in:
+                config, key = await built_in.create(self._store, repository)
+                self._keys[config] = key
+                return key
             await self._create(grant)
             config = await server.read(path)
         if config is None:

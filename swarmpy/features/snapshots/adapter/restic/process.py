@@ -281,6 +281,22 @@ def _repository_options(files: ExitStack, repository: Repository, ssh_log: str) 
     return options
 
 
+def _program() -> str:
+    if (program := shutil.which("restic", path=PATH)) is None:
+        raise ResticError(f"restic is not installed: install {REQUIREMENT} on that node")
+    return program
+
+
+async def repository_version() -> int:
+    """Return the version of the repositories that `restic init` creates. Version 2 is compressed."""
+    try:
+        process = await children.start(children.BRIEF, _program(), "version", stdout=asyncio.subprocess.PIPE)
+    except OSError as error:
+        raise ResticError(f"cannot start restic: {error}") from error
+    output, _ = await process.communicate()
+    return 1 if output.startswith((b"restic 0.12.", b"restic 0.13.")) else 2
+
+
 @asynccontextmanager
 async def run(
     repository: Repository,
@@ -300,8 +316,7 @@ async def run(
     `untrusted` is a directory that a container can change meanwhile. restic opens files by their whole path,
     so a directory that became a symbolic link after it was listed would lead to the host's files.
     """
-    if (program := shutil.which("restic", path=PATH)) is None:
-        raise ResticError(f"restic is not installed: install {REQUIREMENT} on that node")
+    program = _program()
     pipe = asyncio.subprocess.PIPE
     # Temporary files are encrypted packs. /tmp may be in memory.
     env = {"PATH": PATH, "LC_ALL": "C", "TZ": "UTC", "RESTIC_PROGRESS_FPS": "1", "TMPDIR": str(cache)}
