@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.snapshots.adapter.files import DirectoryFiles
 from swarmpy.features.snapshots.adapter.restic import keys, process
+from swarmpy.features.snapshots.agent.holder import Holder
 from swarmpy.features.snapshots.leader import departures
 from swarmpy.features.snapshots.plan import placement
 from swarmpy.features.snapshots.plan.store_problems import erased, store_risks
@@ -507,6 +508,28 @@ async def test_with_real_restic(version, tmp_path, monkeypatch):
     rig.set_state("w2", NodeState.DOWN)
     with pytest.raises(ResticError, match="cannot be reached"):
         await restic.identify(within(rig.storage, OWN))
+
+
+@pytest.mark.restic
+@pytest.mark.parametrize("version", VERSIONS)
+async def test_an_upload_without_room_ends_at_the_refusal(version, tmp_path, monkeypatch):
+    async def counted(holder, request, path, content):
+        uploads.append(request.name)
+        await write(holder, request, path, content)
+
+    if version == "recent":
+        monkeypatch.setattr(process, "PATH", f"{servers.TOOLS}:{process.PATH}")
+    uploads, write = [], Holder._write
+    monkeypatch.setattr(Holder, "_write", counted)
+    rig = Rig("m1")
+    rig.files["m1"].capacity = 2 * MIB
+    nodes = Nodes(tmp_path)
+    nodes.manager = nodes.manager.in_cluster(lambda: rig)
+    with pytest.raises(ResticError, match="interrupted"):
+        await nodes.save(rig.storage)
+    assert "no room" in nodes.access.error
+    packs = [name for name in uploads if name.startswith("data/")]
+    assert 0 < len(packs) == len(set(packs)), "restic has repeated nothing"
 
 
 @pytest.mark.parametrize(("release", "version"), [("0.12.1", 1), ("0.13.0", 1), ("0.14.0", 2), ("1.0.0", 2)])

@@ -25,6 +25,7 @@ from swarmpy.features.snapshots.adapter.restic.process import (
     read_line,
     run,
 )
+from swarmpy.features.snapshots.adapter.restic.relay import Clients
 from swarmpy.features.snapshots.adapter.scripts import run_script, script
 from swarmpy.features.snapshots.port.gateway import Gateway
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, ResticError, Saved
@@ -168,7 +169,8 @@ class ResticCommands:
         self._store = store
         self._cache = cache
         self._node_id = node_id
-        self.gateway: Gateway = RcloneGateway(self, cache, store)
+        self._clients = Clients()
+        self.gateway: Gateway = RcloneGateway(self, cache, store, self._clients)
 
     def in_cluster(self, control: Callable[[], Control]) -> ResticCommands:
         """Return a restic that also reaches the built-in repository."""
@@ -442,7 +444,8 @@ class ResticCommands:
             run(served, self._cache, command, name=name, **options) as restic,
         ):
             failures.append(restic.abort)
-            yield restic
+            with self._clients.running(repository.location, restic.abort):
+                yield restic
 
     async def _ids(self, repository: Repository, kind: str) -> list[str]:
         """Return the names of the repository's files of one kind. Unlike `snapshots`, it skips none."""

@@ -23,6 +23,7 @@ import msgspec
 
 from swarmpy.features.snapshots.adapter.restic.keys import HEADER_LENGTH_BYTES, MasterKey
 from swarmpy.features.snapshots.adapter.restic.rclone import Server
+from swarmpy.features.snapshots.adapter.restic.relay import FINAL
 from swarmpy.features.snapshots.port.gateway import Access, Grant
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model.objects import Repository
@@ -73,6 +74,8 @@ class Guard:
         open_repository: Callable[[Grant], Awaitable[tuple[Server, MasterKey]]],
     ) -> None:
         self.access = Access(Repository(location=location, password=secrets.token_hex()))
+        self.failure = Reply(FINAL if grant.storage.is_built_in else HTTPStatus.INTERNAL_SERVER_ERROR)
+        """The reply if the storage fails. The built-in one has no room, or asks a failed node no further."""
         self._grant = grant
         self._open_repository = open_repository
         self._opening = asyncio.Lock()

@@ -4,7 +4,9 @@ import asyncio
 import hmac
 import secrets
 import socket
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from http import HTTPStatus
 from itertools import count
 
 import aiohttp
@@ -15,11 +17,38 @@ from swarmpy.features.snapshots.adapter.restic.rclone import LISTING_TYPE, USER
 from swarmpy.model.streams.snapshots import StorageRequest
 from swarmpy.ports import MAX_CHUNK_BYTES, Body, Channel, TransportError
 
+FINAL = HTTPStatus.INSUFFICIENT_STORAGE
+"""The manager's status for a request that would fail again."""
+
+
+class Clients:
+    """A node's running restic processes. Each would retry a refused request for minutes."""
+
+    def __init__(self) -> None:
+        self._locations: dict[Callable[[str], None], str] = {}
+
+    @contextmanager
+    def running(self, location: str, abort: Callable[[str], None]) -> Iterator[None]:
+        """Have `abort` called during the block if a request to `location` gets the status `FINAL`."""
+        self._locations[abort] = location
+        try:
+            yield
+        finally:
+            del self._locations[abort]
+
+    def abort(self, location: str) -> None:
+        """Interrupt the processes that use a repository."""
+        for abort, used in self._locations.items():
+            if used == location:
+                abort("restic was interrupted")
+
 
 class _Relay:
-    def __init__(self, channel: Channel) -> None:
+    def __init__(self, channel: Channel, clients: Clients, port: int) -> None:
         self.password = secrets.token_hex()
         """Keeps the host's other users and containers out."""
+        self.url = f"http://{USER}:{self.password}@127.0.0.1:{port}"
+        self._clients = clients
         self._channel = channel
         self._ids = count()
         self._sending = asyncio.Lock()
@@ -41,7 +70,10 @@ class _Relay:
         replies = self._replies[key] = asyncio.Queue()
         try:
             await self._send(key, request)
-            return await _respond(request, replies)
+            head = await replies.get()
+            if head["status"] == FINAL:
+                self._clients.abort(f"rest:{self.url}/{request.path.split('/')[1]}/")
+            return await _respond(request, head, replies)
         except TransportError, ConnectionError:
             return web.Response(status=502)
         finally:
@@ -57,8 +89,7 @@ class _Relay:
             await self._channel.send({"end": True})
 
 
-async def _respond(request: web.BaseRequest, replies: asyncio.Queue[Body]) -> web.StreamResponse:
-    head = await replies.get()
+async def _respond(request: web.BaseRequest, head: Body, replies: asyncio.Queue[Body]) -> web.StreamResponse:
     response = web.StreamResponse(status=head["status"])
     response.content_length = head["size"]
     if request.path.endswith("/"):
@@ -71,16 +102,15 @@ async def _respond(request: web.BaseRequest, replies: asyncio.Queue[Body]) -> we
     return response
 
 
-async def relay(channel: Channel) -> None:
+async def relay(channel: Channel, clients: Clients) -> None:
     """Tell the manager the server's URL, and serve until the channel ends. Raises TransportError then."""
-    relaying = _Relay(channel)
+    listener = socket.create_server(("127.0.0.1", 0))
+    relaying = _Relay(channel, clients, listener.getsockname()[1])
     runner = web.ServerRunner(web.Server(relaying.handle, access_log=None), shutdown_timeout=0.1)
     await runner.setup()
     try:
-        listener = socket.create_server(("127.0.0.1", 0))
         await web.SockSite(runner, listener).start()
-        port = listener.getsockname()[1]
-        await channel.send({"url": f"http://{USER}:{relaying.password}@127.0.0.1:{port}"})
+        await channel.send({"url": relaying.url})
         await relaying.receive()
     finally:
         await runner.cleanup()

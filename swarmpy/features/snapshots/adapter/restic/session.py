@@ -7,7 +7,6 @@ import os
 import tempfile
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
-from http import HTTPStatus
 from pathlib import Path
 from typing import IO
 
@@ -127,7 +126,7 @@ class Session:
         except ResticError as error:
             guard.access.error = str(error)
             if not begun:
-                await self._send_head(request, Reply(HTTPStatus.INTERNAL_SERVER_ERROR))
+                await self._send_head(request, guard.failure)
             return not begun
         return True
 
