@@ -43,13 +43,13 @@ def settings(now: int, state: ClusterState, item: SnapshotSettings) -> Json:
 
 
 def snapshot(item: Snapshot) -> Json:
-    """Render a snapshot or a verification."""
+    """Render a snapshot or a verification. One whose copies wait on their nodes has not failed yet."""
     return {
         "id": item.id,
         "type": "verification" if item.verify else "snapshot",
         "scheduled": item.scheduled,
         "scope": item.scope and _scope(item.scope),
-        "state": item.state,
+        "state": "local" if item.state == "failed" and item.local_keys else item.state,
         "started_at": _time(item.started_at or item.requested_at),
         "ended_at": _time(item.ended_at),
         "progress": item.progress,

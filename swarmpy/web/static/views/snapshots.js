@@ -35,6 +35,7 @@ const TONES = {
   running: "busy",
   pending: "busy",
   partial: "warn",
+  local: "warn",
   overdue: "warn",
   failed: "bad",
 };
