@@ -1,18 +1,16 @@
 """Node endpoints: list, inspect, update, remove, and the progress of a drain."""
 
-from contextlib import suppress
 from dataclasses import asdict
 
 from aiohttp import web
 from msgspec.structs import replace
 
-from swarmpy.api import demotion, filters, lookup, render
+from swarmpy.api import demotion, departure, filters, lookup, render
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.router import Route
 from swarmpy.model.commands import RemoveNode, UpdateNode
-from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import Availability, NodeState, Role
 from swarmpy.model.specs import NodeSpec, compact_json, node_view, normalize_keys, parse_spec
 from swarmpy.plan.access.roles import READ
@@ -129,8 +127,8 @@ class NodesApi:
         found = lookup.node_to_remove(state, request.match_info["id"])
         request_id = self._context.request_id(request)
         await demotion.wait_for(self._context.control(), state, found.id)
+        remaining = ""
         if force and found.status.state is NodeState.READY and found.view.role == "worker":
-            with suppress(FailedPrecondition):  # `status` then names the volumes without a snapshot
-                await self._context.local.hand_over(found.id)
+            remaining = await departure.hand_over(self._context.local, found.id)
         await self._context.submit(RemoveNode(request_id=request_id, node=found.id, force=force))
-        return web.Response()
+        return departure.response(remaining)

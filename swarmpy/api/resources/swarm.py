@@ -3,7 +3,7 @@
 import msgspec
 from aiohttp import web
 
-from swarmpy.api import demotion, render
+from swarmpy.api import demotion, departure, render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit
 from swarmpy.api.context import LOCKED, NO_SWARM, ApiContext, shielded
@@ -11,7 +11,6 @@ from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources.ca import prepare_rotation, take_request
 from swarmpy.api.router import Route
 from swarmpy.model.commands import UpdateCluster
-from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.network.tunnels import UnderlaySpec
 from swarmpy.model.objects import Cluster
 from swarmpy.model.specs import SwarmSpec, compact_json, normalize_keys, swarm_view
@@ -143,14 +142,12 @@ class SwarmApi:
             await demotion.wait_for_own(self._context.local, force=force)
         if self._context.local.view().is_manager and not force:
             raise HttpError(503, await self._manager_warning())
-        try:
-            await self._context.local.hand_over(view.node_id)
-        except FailedPrecondition as error:
-            if not force:
-                raise HttpError(503, f"{error.message}. To leave without them, use --force") from None
+        remaining = await departure.hand_over(self._context.local, view.node_id)
+        if remaining and not force:
+            raise HttpError(503, f"{remaining}. To leave without them, use --force")
         with plain_errors(FailedPrecondition=503):
             await shielded(self._context.local.leave(force=force))  # never leave halfway
-        return web.Response()
+        return departure.response(remaining)
 
     async def _manager_warning(self) -> str:
         """Return the warning for a manager that tries to leave without `--force`."""

@@ -40,6 +40,12 @@ def warn(text: str) -> None:
     sys.stderr.flush()
 
 
+def print_warnings(reply: dict[str, Any] | None) -> None:
+    """Print the `Warnings` of an API reply, which may have no body."""
+    for warning in (reply or {}).get("Warnings") or []:
+        warn(escape_control(f"Warning: {warning}"))
+
+
 def align_columns(
     rows: Iterable[list[str]], *, min_width: int = MIN_COLUMN_WIDTH, padding: int = PADDING
 ) -> list[str]:

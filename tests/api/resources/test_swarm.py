@@ -296,4 +296,6 @@ async def test_a_node_with_a_last_copy_leaves_only_with_force(rig: Rig, monkeypa
     rig.local.become("active")
     status, reply = await rig.call("POST", "/swarm/leave")
     assert (status, reply["message"].partition(". ")[0]) == (503, "only node w1 has the snapshots of data")
-    assert await rig.call("POST", "/swarm/leave?force=1") == (200, None)
+    status, reply = await rig.call("POST", "/swarm/leave?force=1")
+    assert status == 200
+    assert "has the snapshots of data. The cluster has lost those snapshots" in reply["Warnings"][0]

@@ -7,7 +7,7 @@ from typing import Any
 from swarmpy.cli.commands.node.log_loss import warn_of_log_loss
 from swarmpy.cli.commands.node.usage import USAGE_HEADERS, usage_columns
 from swarmpy.cli.format.human import capitalize, escape_control, natural_sort_key
-from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
+from swarmpy.cli.format.output import echo, print_inspect, print_list, print_warnings, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.client.api import Client, filter_query, path_segment
@@ -168,9 +168,7 @@ def _update_node(client: Client, edit: Callable[[], Any]) -> Any:
     def read_and_write() -> Any:
         node = edit()
         query = {"version": str(node["Version"]["Index"]), "warnings": "true"}
-        response = client.call("POST", f"/nodes/{node['ID']}/update", node["Spec"], query=query)
-        for warning in (response or {}).get("Warnings") or []:
-            warn(escape_control(f"Warning: {warning}"))
+        print_warnings(client.call("POST", f"/nodes/{node['ID']}/update", node["Spec"], query=query))
         return node
 
     return retry_conflicts(read_and_write)
@@ -275,6 +273,6 @@ def remove(parsed: ParsedArgs) -> int:
     def remove_one(reference: str) -> None:
         path = f"/nodes/{path_segment(reference)}"
         warn_of_log_loss(parsed.host, reference, is_final=force, is_unforced=not force)
-        client.call("DELETE", path, query=query)
+        print_warnings(client.call("DELETE", path, query=query))
 
     return remove_each(parsed.args, remove_one)

@@ -9,7 +9,7 @@ from swarmpy.cli.commands.service.spec import apply_fields, ensure_section
 from swarmpy.cli.commands.swarm import acme, listener, snapshot_password, underlay
 from swarmpy.cli.commands.swarm.settings import apply_settings
 from swarmpy.cli.commands.swarm.table import GROUP, SPEC_FLAGS
-from swarmpy.cli.format.output import echo, warn
+from swarmpy.cli.format.output import echo, print_warnings, warn
 from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.cli.token_file import read_token_file
 from swarmpy.client.api import Client, is_remote, is_tcp
@@ -219,8 +219,9 @@ def leave(parsed: ParsedArgs) -> int:
     warn_of_log_loss(parsed.host, is_final=True, is_unforced=not parsed.get_bool("force"))
     if parsed.get_bool("force"):
         snapshot_password.show_before_leaving(parsed.host)
+    query = {"force": "1"} if parsed.get_bool("force") else None
     try:
-        client.call("POST", "/swarm/leave", query={"force": "1"} if parsed.get_bool("force") else None)
+        print_warnings(client.call("POST", "/swarm/leave", query=query))
     except KeyboardInterrupt:
         return report_interrupted("leave the cluster")
     echo("Node left the swarm.")
