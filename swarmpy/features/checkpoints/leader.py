@@ -75,9 +75,13 @@ class Driver:
 
     async def _carry_out(self, checkpoint: Checkpoint, node: Node, step: Step) -> None:
         if step.action == "precopy":
-            with suppress(TimeoutError):  # the checkpoint then takes the snapshot's copies over
+            with suppress(TimeoutError):
                 async with asyncio.timeout(UPLOAD_WAIT):
                     await self._leader.wait_until(lambda state: not storing.is_uploading(state, checkpoint))
+            if storing.would_mix_instants(self._leader.state, checkpoint):
+                refusal = "the copy from before the release is not stored yet, and a rollback needs it"
+                await self._submit(AdvanceCheckpoint(id=checkpoint.id, step=step, refusal=refusal))
+                return
         error = ""
         for delay in RETRY_DELAYS:
             await asyncio.sleep(delay)

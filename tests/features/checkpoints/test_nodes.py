@@ -81,20 +81,26 @@ def test_a_rollback_with_data_has_the_old_versions_last_write(shop, is_broken):
     shop.after_a_new_image(scenario, is_broken=is_broken)
 
 
-def test_after_a_job_all_volumes_go_back_to_before_it(shop):
+@pytest.mark.parametrize("is_broken", [False, True])
+def test_after_a_job_all_volumes_go_back_to_before_it(shop, is_broken):
     async def main():
         shop.server = shop.leader
         writing = asyncio.create_task(shop._write())
         await shop.deploy(1)
+        if is_broken:
+            shop.break_repository()
         await shop.submit("shop_migrate", 2, "job:2", job=True)
         await shop.deploy(2)
         await asyncio.sleep(15)
-        assert (await shop.checkpoint()).stored
-        volumes = (await shop.roll_back(dry_run=True))["data"]["volumes"]
+        assert bool((await shop.checkpoint()).stored) != is_broken
+        volumes = (await shop.roll_back(dry_run=True, no_snapshot=is_broken))["data"]["volumes"]
         started = min(task.created_at for task in (await shop.state()).tasks if task.job)
         assert [one["name"] for one in volumes] == ["data", "files"]
         assert max(one["taken_at"] for one in volumes) < timestamp(started + SECOND)
         assert "service restore" not in str(shop.steps), "that would return one volume to another time"
+        await shop.roll_back(no_snapshot=is_broken)
+        assert (await shop.ended()).state == "succeeded"
+        assert b"2" not in b"".join(shop.content().values())
         writing.cancel()
 
     shop.run(main)

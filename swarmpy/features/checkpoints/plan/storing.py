@@ -12,7 +12,7 @@ from swarmpy.features.snapshots.plan import scopes
 from swarmpy.features.snapshots.plan.exclusion import excluded_names
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model.ids import derive_id
-from swarmpy.model.objects import Checkpoint, Snapshot, SnapshotScope, VolumeRestore, VolumeSnapshot
+from swarmpy.model.objects import Checkpoint, Release, Snapshot, SnapshotScope, VolumeRestore, VolumeSnapshot
 from swarmpy.model.streams.checkpoints import Step
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases import data, history, local_copies
@@ -62,28 +62,52 @@ def queue(now: int, state: ClusterState, checkpoint: Checkpoint) -> list[Change]
 
 
 def _release_of(state: ClusterState, checkpoint: Checkpoint) -> int:
-    """Return the release whose rollback gets this copy in place of the earlier one, or 0.
+    """Return the release whose rollback gets this copy in place of the earlier one, or 0."""
+    release = _release_under_way(state, checkpoint)
+    if release is None:
+        return 0
+    for run in _earlier_runs(state, checkpoint, release):
+        is_earlier_checkpoint = run.copy >= release.created_at
+        if is_earlier_checkpoint or (run.restic_id and _has_related_data(state, checkpoint, release)):
+            return 0
+    return release.number
 
-    The earlier one stays if it is stored, and of one instant with other data of the service. After a job,
-    which may have taken long, the same holds for other data of the stack.
-    """
+
+def _release_under_way(state: ClusterState, checkpoint: Checkpoint) -> Release | None:
+    """Return the release that the checkpoint was taken for, unless that is a rollback with data."""
     begun = [
         one for one in history.releases_of(state, checkpoint.stack) if one.created_at <= checkpoint.created_at
     ]
-    if not begun or begun[-1].data:
-        return 0
-    release = begun[-1]
-    keys = _keys(checkpoint)
+    return begun[-1] if begun and not begun[-1].data else None
+
+
+def _earlier_runs(state: ClusterState, checkpoint: Checkpoint, release: Release) -> Iterator[Snapshot]:
+    """Yield the release's snapshots that have one of the checkpoint's volumes."""
+    for run in state.snapshots:
+        is_of_release = run.scope and (run.scope.stack, run.scope.release) == (release.stack, release.number)
+        if is_of_release and _keys(checkpoint).intersection(run.keys):
+            yield run
+
+
+def _has_related_data(state: ClusterState, checkpoint: Checkpoint, release: Release) -> bool:
+    """Return whether other data must return to the same instant as the checkpoint's volumes.
+
+    That holds for the service's other data. After a job, which may have taken long, it holds for the stack's.
+    """
     services = {checkpoint.service}
     if data.jobs_run(state, release):
         services |= history.service_names(state, release.stack)
-    has_other_data = not data_of(state, services).keys() <= keys
-    for run in state.snapshots:
-        if run.scope and (run.scope.stack, run.scope.release) == (release.stack, release.number):
-            is_earlier_checkpoint = run.copy >= release.created_at
-            if keys.intersection(run.keys) and (is_earlier_checkpoint or (has_other_data and run.restic_id)):
-                return 0
-    return release.number
+    return not data_of(state, services).keys() <= _keys(checkpoint)
+
+
+def would_mix_instants(state: ClusterState, checkpoint: Checkpoint) -> bool:
+    """Return whether the checkpoint would overwrite a copy that is not stored, and that a rollback needs."""
+    release = _release_under_way(state, checkpoint)
+    if release is None or not _has_related_data(state, checkpoint, release):
+        return False
+    return any(
+        _keys(checkpoint).intersection(run.local_keys) for run in _earlier_runs(state, checkpoint, release)
+    )
 
 
 def record(state: ClusterState, run: Snapshot) -> Iterator[Change]:
