@@ -63,12 +63,17 @@ def sql(cluster: Cluster, container: str, text: str) -> None:
     cluster.engine("exec", container, "psql", "-U", "postgres", "-c", text, node="m1", seconds=600)
 
 
-def cpu_seconds(cluster: Cluster) -> float:
-    """Return the CPU time of the lab's daemons, and of their and this process's ended children."""
+def daemons_cpu_seconds(cluster: Cluster) -> float:
+    """Return the CPU time of the lab's daemons and of their ended children."""
     daemons = (nodes.find_program(cluster.lab, node, "daemon") for node in cluster.lab.members)
     lines = (Path(f"/proc/{process.pid}/stat").read_text() for process in daemons)
     ticks = sum(int(ticks) for line in lines for ticks in line.rpartition(")")[2].split()[11:15])
-    return ticks / os.sysconf("SC_CLK_TCK") + os.times().children_user + os.times().children_system
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
+def cpu_seconds(cluster: Cluster) -> float:
+    """Add the CPU time of this process's ended children, such as plain restic."""
+    return daemons_cpu_seconds(cluster) + os.times().children_user + os.times().children_system
 
 
 def restic(directory: Path, *args: str | Path) -> None:

@@ -33,7 +33,9 @@ class ClusterHarness:
 
     async def program(self, box: SimMachine) -> None:
         """Run the daemon, and keep it running whatever state the node is in."""
-        node = Node(SimDependencies(box, self.cluster.settings, self.cluster._instrument_log))
+        dependencies = SimDependencies(box, self.cluster.settings, self.cluster._instrument_log)
+        node = Node(dependencies)
+        box.program_state["dependencies"] = dependencies
         box.program_state |= {"node": node, "leads": lambda: self.cluster._is_leader(node)}
         await node.start()
         if node.view().state == "inactive" and not self.cluster.formed:
