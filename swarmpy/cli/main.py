@@ -125,7 +125,7 @@ def _dispatch_command(argv: list[str], host: str) -> int:
         raise CommandError(
             f"swarmpy: unknown command: swarmpy {name}{hint}\n\nRun 'swarmpy --help' for more information"
         )
-    return _run_group(commands.load_group(name), rest, host)
+    return _run_group(commands.load_group(name, rest[0] if rest else ""), rest, host)
 
 
 def _run_group(group: CommandGroup, argv: list[str], host: str) -> int:

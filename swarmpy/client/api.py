@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
-lazy from urllib.parse import quote, urlencode
+lazy from urllib.parse import quote
 
 from swarmpy.client import contexts
 from swarmpy.client.errors import (
@@ -26,6 +26,7 @@ lazy from swarmpy.client.tcp import Managers, managers_at, parse_addresses
 DEFAULT_HOST = "unix:///run/swarmpy/swarmpy.sock"
 REQUEST_TIMEOUT = 60.0
 """Response timeout in seconds. The daemon's own timeout is 20 s."""
+_UNRESERVED = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~")
 
 
 class ApiError(CommandError):
@@ -197,7 +198,7 @@ class Client:
         with self.open_socket() as sock, sock.makefile("rb") as source:
             try:
                 with suppress(ConnectionError):  # the daemon rejected the request early: read its reason
-                    send_request(sock, "POST", f"{path}?{urlencode(query)}", headers, chunks)
+                    send_request(sock, "POST", _target(path, query), headers, chunks)
                 response = Response(source, "POST")
                 if response.status >= 400:
                     raise ApiError(response.status, response.error_message(response.read()))
@@ -234,7 +235,7 @@ class Client:
         keep_timeout: bool = True,
     ) -> Iterator[Response]:
         """Send a request and yield its response. I/O errors become CommandError."""
-        target = path + ("?" + urlencode(query) if query else "")
+        target = _target(path, query)
         response = None
         try:
             exchange = self._managers.request if self._managers else self._exchange
@@ -273,6 +274,17 @@ class Client:
         return ConnectionLostError(f"lost the connection to the daemon at {self.host}{when}: {reason}")
 
 
+def _escape(text: str) -> str:
+    """Percent-encode text. Most needs none of that, and urllib is slow to import."""
+    return text if _UNRESERVED.issuperset(text) else quote(text, safe="")
+
+
+def _target(path: str, query: Mapping[str, str] | None) -> str:
+    if not query:
+        return path
+    return f"{path}?" + "&".join(f"{_escape(key)}={_escape(str(value))}" for key, value in query.items())
+
+
 def _with_json(headers: dict[str, str] | None, body: Any) -> tuple[dict[str, str] | None, bytes]:
     """Return the headers and the content of a request whose body is JSON, or None."""
     if body is None:
@@ -294,7 +306,7 @@ def path_segment(reference: str) -> str:
     """
     if not reference:
         raise CommandError("invalid name or ID: value is empty")
-    return quote(reference, safe="")
+    return _escape(reference)
 
 
 def filter_query(pairs: list[tuple[str, str]]) -> dict[str, str]:

@@ -104,6 +104,7 @@ def test_node_ls_imports_few_modules(daemon: FakeDaemon, env: dict[str, str]) ->
 def test_service_ls_imports_nothing_slow(daemon: FakeDaemon, env: dict[str, str]) -> None:
     """Imports are most of a short command's time, and each of these takes milliseconds."""
     slow = {"argparse", "dataclasses", "email", "http", "inspect", "logging", "ssl", "subprocess", "tempfile"}
+    slow |= {"annotationlib", "ipaddress", "urllib"}
     code = (
         "import sys; before = set(sys.modules); from swarmpy.cli.main import main; "
         "assert main(['service', 'ls']) == 0; print(*sys.modules.keys() - before, file=sys.stderr)"
@@ -116,13 +117,9 @@ def test_service_ls_imports_nothing_slow(daemon: FakeDaemon, env: dict[str, str]
     assert {name.split(".")[1] for name in loaded if name.startswith("swarmpy.")} == {
         "cli",
         "client",
-        "features",
         "model",
     }
-    modules_of_features = [
-        name for name in loaded if name.startswith("swarmpy.features.") and name.count(".") > 2
-    ]
-    assert all(name.endswith((".cli", ".cli.table")) for name in modules_of_features)
+    assert "swarmpy.cli.commands.service.flags" not in loaded
 
 
 @pytest.mark.parametrize("words", [["service", "ls", "--help"], ["--help"], ["service", "create", "--help"]])

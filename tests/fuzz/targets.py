@@ -51,7 +51,7 @@ from swarmpy.cli.format import template as cli_template
 from swarmpy.cli.parser import structured_values, values
 from swarmpy.cli.parser.definitions import CommandError, FlagType
 from swarmpy.cli.parser.times import parse_range
-from swarmpy.client import contexts, http1, tcp
+from swarmpy.client import context_file, http1, tcp
 from swarmpy.client.frames import split_frames
 from swarmpy.client.ssh import address as ssh_address
 from swarmpy.client.ssh import multiplexer
@@ -1461,8 +1461,8 @@ def tcp_addresses_tokens_and_lifetimes(text: str) -> None:
 @target(_joined('{"current":"a","contexts":', '{"a":', '{"host":', '"h"', ',"token":', "}", "}}}", "[]", "1"))
 def context_files(text: str) -> None:
     with suppress(ValueError):
-        stored = contexts.decode(text.encode(errors="replace"))
-        assert contexts.decode(stored.encode()) == stored
+        stored = context_file.decode(text.encode(errors="replace"))
+        assert context_file.decode(stored.encode()) == stored
 
 
 @target(st.lists(st.tuples(st.integers(-12_000, 1_500), st.binary(max_size=8)), max_size=3))

@@ -1,8 +1,10 @@
-"""The flags that the list, inspect and ps commands of several groups share."""
+"""The flags that the commands of several groups share."""
 
 from swarmpy.cli.parser.definitions import Flag
 from swarmpy.cli.parser.values import BOOL, FILTER, STRING
 
+DETACH = Flag("detach", BOOL, "Exit immediately instead of waiting for the service to converge", short="d")
+QUIET = Flag("quiet", BOOL, "Suppress progress output", short="q")
 FILTERS = Flag("filter", FILTER, "Filter output based on conditions provided (KEY=VALUE)", short="f")
 QUIET_IDS = Flag("quiet", BOOL, "Only display IDs", short="q")
 FORMAT = Flag("format", STRING, "Format output: 'table', 'table TEMPLATE', 'json', or a Go template")

@@ -79,13 +79,13 @@ class Command:
     """
 
     __slots__ = (
+        "_flags",
         "aliases",
         "arg_count",
         "args",
         "completes",
         "details",
         "examples",
-        "flags",
         "handler",
         "help",
         "name",
@@ -95,7 +95,8 @@ class Command:
 
     def __init__(self, name: str, help: str, handler: str, *, args: str = "",  # noqa: A002, PLR0913  same as argparse
                  count: tuple[int, int] = (0, 0),
-                 flags: tuple[Flag, ...] = (), aliases: tuple[str, ...] = (), options_first: bool = False,
+                 flags: tuple[Flag, ...] | Callable[[], tuple[Flag, ...]] = (),
+                 aliases: tuple[str, ...] = (), options_first: bool = False,
                  completes: str | tuple[str, ...] = "", raw: bool = False, details: str = "",
                  examples: dict[str, str] | None = None) -> None:  # fmt: skip
         self.name = name
@@ -103,13 +104,20 @@ class Command:
         self.handler = handler
         self.args = args
         self.arg_count = count
-        self.flags = flags
+        self._flags = flags
         self.aliases = aliases
         self.options_first = options_first
         self.completes = completes
         self.raw = raw
         self.details = details
         self.examples = examples or {}
+
+    @property
+    def flags(self) -> tuple[Flag, ...]:
+        """The flags. A long list is declared as a function, so that the other commands need not import it."""
+        if callable(self._flags):
+            self._flags = self._flags()
+        return self._flags
 
     def usage(self, path: str) -> str:
         """Return the usage line for this command when invoked as `path`, e.g. "swarmpy service ls"."""

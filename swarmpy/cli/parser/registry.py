@@ -134,10 +134,12 @@ def summary(name: str) -> str:
     return (TOP_LEVEL.get(name) or GROUPS[name])[0]
 
 
-def load_group(command_name: str) -> CommandGroup:
-    """Import and return a command group."""
+def load_group(command_name: str, wanted: str = "") -> CommandGroup:
+    """Import and return a command group, without the features' commands if it has the `wanted` one itself."""
     module, _, name = GROUPS[command_name][1].partition(":")
     table: CommandGroup = getattr(import_module(module), name or "GROUP")
+    if table.find(wanted):
+        return table
     added = (one for module in ADDED_COMMANDS.get(command_name, ()) for one in import_module(module).COMMANDS)
     return CommandGroup(table.name, table.help, (*table.commands, *added), table.advice)
 

@@ -12,7 +12,7 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.token_file import read_token_file
 from swarmpy.client import contexts
 from swarmpy.client.api import DEFAULT_HOST, check_host, is_tcp
-from swarmpy.client.contexts import DEFAULT, Context, Contexts
+from swarmpy.client.context_file import DEFAULT, Context, Contexts
 from swarmpy.model import user_tokens
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.+-]{0,63}")

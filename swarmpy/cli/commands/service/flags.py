@@ -4,6 +4,7 @@ A flag with a `field` sets that spec field in both commands. List flags of creat
 `--X-rm` in update.
 """
 
+from swarmpy.cli.commands.common_flags import DETACH, QUIET
 from swarmpy.cli.commands.service.label_flags import LABEL_FLAGS
 from swarmpy.cli.commands.service.list_flags import LIST_FLAGS
 from swarmpy.cli.parser.definitions import Flag, FlagType
@@ -23,9 +24,6 @@ from swarmpy.cli.parser.values import (
     UINT,
     choice,
 )
-
-DETACH = Flag("detach", BOOL, "Exit immediately instead of waiting for the service to converge", short="d")
-QUIET = Flag("quiet", BOOL, "Suppress progress output", short="q")
 
 _CONTAINER = "TaskTemplate.ContainerSpec."
 _TASK = "TaskTemplate."

@@ -1,9 +1,17 @@
 """Command definitions for `swarmpy service`."""
 
-from swarmpy.cli.commands.common_flags import FILTERS, FORMAT, INSPECT_FLAGS, PS_FLAGS, QUIET_IDS
-from swarmpy.cli.commands.service.flags import DETACH, QUIET, create_flags, update_flags
+from swarmpy.cli.commands.common_flags import (
+    DETACH,
+    FILTERS,
+    FORMAT,
+    INSPECT_FLAGS,
+    PS_FLAGS,
+    QUIET,
+    QUIET_IDS,
+)
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, STRING
+lazy from swarmpy.cli.commands.service.flags import create_flags, update_flags
 
 LOGS_FLAGS = (
     Flag("details", BOOL, "Show extra details provided to logs"),
@@ -40,7 +48,7 @@ GROUP = CommandGroup(
             "swarmpy.cli.commands.service.create:create",
             args="IMAGE [COMMAND] [ARG...]",
             count=(1, -1),
-            flags=create_flags(),
+            flags=lambda: create_flags(),  # noqa: PLW0108  imported at the call
             options_first=True,
             examples={
                 "Run three replicas, reachable on port 8080 of every node": (
@@ -179,7 +187,7 @@ GROUP = CommandGroup(
             "swarmpy.cli.commands.service.update:update",
             args="SERVICE",
             count=(1, 1),
-            flags=update_flags(),
+            flags=lambda: update_flags(),  # noqa: PLW0108  imported at the call
             completes="service",
             examples={
                 "Roll out a new image": "swarmpy service update --image shop:2 web",

@@ -1,7 +1,6 @@
 """Command definitions for `swarmpy stack`."""
 
-from swarmpy.cli.commands.common_flags import FILTERS, FORMAT, PS_FLAGS, QUIET_IDS
-from swarmpy.cli.commands.service.flags import DETACH, QUIET
+from swarmpy.cli.commands.common_flags import DETACH, FILTERS, FORMAT, PS_FLAGS, QUIET, QUIET_IDS
 from swarmpy.cli.commands.service.table import LOGS_FLAGS
 from swarmpy.cli.commands.volumes.table import NO_SNAPSHOT
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
