@@ -78,6 +78,7 @@ BENCHES = (
     Bench("replication", 7, "a replicated volume, compared with a plain one and DRBD by hand", trial=("--seconds", "1", *ONCE)),
     Bench("snapshots", 12, "snapshots of PostgreSQL, compared with restic, and before a release", trial=("--megabytes", "10", *ONCE)),
     Bench("many_volumes", 3, "a snapshot of 40 stacks with tiny volumes", trial=("--stacks", "4")),
+    Bench("idle_routes", 3, "an idle manager with 30 routed services", trial=("--routes", "2", "--seconds", "1", *ONCE)),
     Bench("images", 5, "distributing a 200 MB image, compared with a registry", trial=("--megabytes", "5", *ONCE)),
     Bench("log_history", 3, "what keeping logs costs", trial=("--seconds", "1", *ONCE)),
     Bench("routes", 4, "routes over TLS, compared with Traefik", trial=("--routes", "5", "--seconds", "1", *ONCE)),

@@ -31,7 +31,7 @@ IDLE_CONTAINERS = 20
 ROUTES = 3
 SETTLE_TIME = 12.0
 """Seconds for status updates, the history's first sample, and throttled checks to return to their pace."""
-PROFILE_ROWS = 15
+PROFILE_ROWS = 25
 
 
 def form(stack: ExitStack, options: argparse.Namespace, folder: Path) -> list[Contender]:
