@@ -12,7 +12,6 @@ This is a script that imports only the standard library, so that it starts quick
 
 import ctypes
 import os
-import re
 import sys
 
 SYSTEM_DIRECTORIES = ("/usr", "/bin", "/lib", "/lib64")
@@ -51,7 +50,7 @@ def unshare_mounts() -> None:
 def _mount_points() -> set[str]:
     with open("/proc/self/mountinfo", "rb") as table:
         escaped = [line.split(b" ")[4] for line in table]
-    return {os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda m: bytes([int(m[1], 8)]), path)) for path in escaped}
+    return {os.fsdecode(path.decode("unicode_escape").encode("latin-1")) for path in escaped}  # all octal
 
 
 def forbid_links(directory: str) -> None:

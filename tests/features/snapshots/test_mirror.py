@@ -201,6 +201,16 @@ def test_a_write_to_a_dirty_mapped_page_is_noticed(source):
         assert mirror.fingerprint(source, 0) != before
 
 
+def test_a_limit_counts_all_folders_and_does_not_alter_the_fingerprint(source):
+    for name in ("a/b", "a/c", "d/e"):
+        (source / name).mkdir(parents=True)
+    count = len(list(source.rglob("*")))
+    assert mirror.fingerprint(source, 0, count + 1) == mirror.fingerprint(source, 0) != ""
+    for limit in range(1, count + 1):
+        with pytest.raises(mirror.TooManyFilesError):
+            mirror.fingerprint(source, 0, limit)
+
+
 def test_a_write_within_one_timestamp_is_noticed(source, monkeypatch):
     monkeypatch.setattr(mirror, "SETTLE_TIME", 3600)
     monkeypatch.setattr(mirror, "signature_of", lambda info: (info.st_ino, info.st_size, 0, 0))

@@ -45,15 +45,14 @@ class DirectoryFiles:
 
     def _write(self, path: Path, data: bytes) -> None:
         incoming = self._root / _INCOMING
-        (self._root / path.parent).mkdir(parents=True, exist_ok=True)
+        _create_folder(self._root / path.parent)
         try:
             incoming.write_bytes(data)
             _flush(incoming)
             incoming.replace(self._root / path)
         finally:
             incoming.unlink(missing_ok=True)
-        for folder in path.parents:
-            _flush(self._root / folder)
+        _flush(self._root / path.parent)
 
     def _remove(self, path: Path) -> int:
         size = 0
@@ -79,6 +78,14 @@ def _list(top: Path) -> dict[str, File]:
                 status = os.stat(path)
                 found[path.removeprefix(f"{top}/")] = File(status.st_size, status.st_mtime_ns)
     return found
+
+
+def _create_folder(path: Path) -> None:
+    """Create a folder and those above it durably, unless they exist."""
+    if not path.is_dir():
+        _create_folder(path.parent)
+        path.mkdir(exist_ok=True)
+        _flush(path.parent)
 
 
 def _flush(path: Path) -> None:

@@ -49,6 +49,8 @@ UPLOAD_RESERVE = 8
 """The percentage of the disk that the upload of a held copy leaves free. At 5%, the copy is removed."""
 SAVE_TIMEOUT = 3.0
 """Seconds in which an interrupted pass stores how far it has got."""
+SMALL_VOLUME = 200
+"""The number of files and folders below which the daemon itself takes a volume's fingerprint."""
 MAX_OUTPUT_BYTES = 300
 """How much of the end of a failed command's error output is reported."""
 _FRAME_HEADER = re.compile(rb"[\x01\x02]\0\0\0.{4}", re.DOTALL)
@@ -266,7 +268,15 @@ class EngineLiveVolumes:
             await asyncio.sleep(EXEC_POLL_INTERVAL)
 
     async def fingerprint(self, volume: LocalVolume, quiet: float) -> str:
-        """Return a hash of the signatures of the volume's files, or ""."""
+        """Return a hash of the signatures of the volume's files, or "".
+
+        Starting a process would take a hundred times as long as reading a small volume. Other storage than
+        the Engine's always gets one, since a thread that waits for a dead server is lost to the daemon.
+        """
+        if volume.on_disk and not (is_path(volume.name) or storage.bound_path(volume.options)):
+            source = Path(volume.mountpoint)
+            with suppress(mirror.TooManyFilesError, OSError):  # the process reports an error
+                return await asyncio.to_thread(mirror.fingerprint, source, quiet, SMALL_VOLUME)
         async with _mirror("fingerprint", volume.mountpoint, str(quiet)) as process:
             try:
                 return await _result(process)

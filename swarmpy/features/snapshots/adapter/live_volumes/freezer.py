@@ -21,7 +21,7 @@ import threading
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+lazy from typing import Any
 
 TIMED_OUT, NOT_PAUSED = 3, 4
 ANSWER_TIMEOUT = 1.0

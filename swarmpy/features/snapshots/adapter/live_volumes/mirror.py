@@ -9,16 +9,17 @@ This imports only the standard library, so that the script passes.py starts quic
 
 import ctypes
 import errno
-import hashlib
-import json
 import os
-import shutil
 import stat
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from itertools import groupby
+from itertools import groupby, islice
 from pathlib import Path
+lazy import hashlib
+lazy import json
+lazy import shutil
 
 BLOCK_BYTES = 128 << 10
 PAGE_BYTES = 4096
@@ -388,14 +389,26 @@ class Mirror:
         self._grown += size
 
 
-def fingerprint(source: Path, quiet: float) -> str:
+class TooManyFilesError(Exception):
+    """A directory tree has more entries than the caller allows."""
+
+
+def fingerprint(source: Path, quiet: float, limit: int = sys.maxsize) -> str:
     """Return a value that any later change to the directory alters, or "" if there is no such value or if
-    something changed in the last `quiet` seconds. `quiet` is 0 if nothing can be writing. Raises OSError.
+    something changed in the last `quiet` seconds. `quiet` is 0 if nothing can be writing.
+
+    Raises OSError, or TooManyFilesError as soon as it has listed `limit` entries.
     """
     digest = hashlib.blake2b()
 
     def visit(directory: int) -> bool:
-        for name in (".", *sorted(os.listdir(directory))):
+        nonlocal limit
+        with os.scandir(directory) as entries:
+            names = sorted(entry.name for entry in islice(entries, limit))
+        limit -= len(names)
+        if not limit:
+            raise TooManyFilesError
+        for name in (".", *names):
             info = os.lstat(name, dir_fd=directory)
             digest.update(repr((name, signature_of(info))).encode())
             if quiet and info.st_ctime > time.time() - quiet:

@@ -13,13 +13,13 @@ import dataclasses
 import json
 import os
 import stat
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import quote_from_bytes, unquote_to_bytes
+lazy import subprocess
 
 from swarmpy.features.snapshots.adapter.live_volumes import mirror
 

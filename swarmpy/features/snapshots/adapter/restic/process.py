@@ -61,6 +61,8 @@ _HINTS = {
     "unsupported repository version": "upgrade restic to the version that created the repository",
 }
 """Advice for errors, by pattern."""
+_versions: dict[tuple[str, int], int] = {}
+"""The results of `repository_version`, by the program's path and the time of its installation."""
 
 
 class LockedError(ResticError):
@@ -289,12 +291,18 @@ def _program() -> str:
 
 async def repository_version() -> int:
     """Return the version of the repositories that `restic init` creates. Version 2 is compressed."""
+    program = _program()
     try:
-        process = await children.start(children.BRIEF, _program(), "version", stdout=asyncio.subprocess.PIPE)
+        installed = program, os.stat(program).st_ctime_ns
+        if installed not in _versions:
+            process = await children.start(children.BRIEF, program, "version", stdout=asyncio.subprocess.PIPE)
+            output, _ = await process.communicate()
+            if process.returncode:
+                raise ResticError(f"'restic version' ended with status {process.returncode}: reinstall it")
+            _versions[installed] = 1 if output.startswith((b"restic 0.12.", b"restic 0.13.")) else 2
     except OSError as error:
         raise ResticError(f"cannot start restic: {error}") from error
-    output, _ = await process.communicate()
-    return 1 if output.startswith((b"restic 0.12.", b"restic 0.13.")) else 2
+    return _versions[installed]
 
 
 @asynccontextmanager
