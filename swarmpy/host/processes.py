@@ -28,9 +28,9 @@ def parse_replaced(maps: str) -> frozenset[str]:
     Code that is generated at run time also shows as deleted, but is mapped shared or has no real file.
     """
     found = set()
-    for line in maps.split("\n"):
+    for line in [line for line in maps.split("\n") if line.endswith(_DELETED)]:
         match line.split(maxsplit=5):
-            case [_, "r-xp", _, _, _, path] if path.endswith(_DELETED):
+            case [_, "r-xp", _, _, _, path]:
                 found.add(path.removesuffix(_DELETED))
     return frozenset(path for path in found if not path.startswith(("/memfd:", "/dev/zero")))
 

@@ -15,6 +15,7 @@ import atexit
 import errno
 import logging
 import os
+import select
 import socket
 import struct
 import threading
@@ -68,12 +69,14 @@ class ChangeMonitor:
         self._events = Counter[int]()
         self._overruns = 0
         self._sockets: tuple[socket.socket, ...] | None = None
+        self._queued = select.poll()
+        """Tells with one system call that nothing has happened, which is asked for every container."""
 
     def checkpoint(self, path: str) -> Checkpoint | None:
         """Return a checkpoint for the namespace at `path`, or None if it cannot be monitored."""
         with self._lock:
             if self._sockets is None:
-                self._sockets = _open_sockets()
+                self._replace_sockets(_open_sockets())
             if not self._sockets:
                 return None
         try:
@@ -103,9 +106,17 @@ class ChangeMonitor:
         for sock in self._sockets or ():
             sock.close()
         self._sockets = sockets
+        self._queued = select.poll()
+        for sock in sockets or ():
+            self._queued.register(sock, select.POLLIN)  # lost notifications show as POLLERR
         self._overruns += 1
 
     def _count_events(self, nsids: tuple[int, ...]) -> tuple[int, int]:
+        if self._queued.poll(0):
+            self._read_queued()
+        return sum([self._events[nsid] for nsid in nsids]), self._overruns
+
+    def _read_queued(self) -> None:
         try:
             for sock in self._sockets or ():
                 changed, complete = _drain(sock)
@@ -115,7 +126,6 @@ class ChangeMonitor:
         except OSError as error:
             logger.warning("cannot read netlink notifications, falling back to polling: error=%s", error)
             self._replace_sockets(None)  # the next `checkpoint` call reopens them
-        return sum(self._events[nsid] for nsid in nsids), self._overruns
 
 
 class ObservationCache:
