@@ -13,7 +13,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from swarmpy.features.snapshots.adapter.live_volumes import mirror, passes
+from swarmpy.features.snapshots.adapter.live_volumes import engine, mirror, passes
+from swarmpy.model.streams.volumes import LocalVolume
 
 
 @pytest.fixture
@@ -209,6 +210,29 @@ def test_a_limit_counts_all_folders_and_does_not_alter_the_fingerprint(source):
     for limit in range(1, count + 1):
         with pytest.raises(mirror.TooManyFilesError):
             mirror.fingerprint(source, 0, limit)
+
+
+async def test_only_a_small_volume_on_the_engines_disk_is_read_without_a_process(source, monkeypatch):
+    live, started = engine.EngineLiveVolumes(None, "", source.parent), []
+
+    def start(*arguments, real=engine._start):
+        started.append(arguments)
+        return real(*arguments)
+
+    async def processes(**fields):
+        started.clear()
+        volume = LocalVolume(**{"name": "data", "mountpoint": str(source)} | fields)
+        assert await live.fingerprint(volume, 0) == mirror.fingerprint(source, 0)
+        return len(started)
+
+    monkeypatch.setattr(engine, "_start", start)
+    (source / "file").touch()
+    assert await processes() == 0
+    assert await processes(name="/srv/data") == 1
+    assert await processes(options={"type": "none", "o": "bind", "device": "/srv/data"}) == 1
+    for number in range(engine.SMALL_VOLUME):
+        (source / str(number)).touch()
+    assert await processes() == 1
 
 
 def test_a_write_within_one_timestamp_is_noticed(source, monkeypatch):
