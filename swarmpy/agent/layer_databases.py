@@ -3,17 +3,21 @@
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 
 from swarmpy.model.streams.image_volumes import DATABASES, Reply, Request
 from swarmpy.plan.agent.tasks.model import Container
 from swarmpy.ports import EngineError, TaskMounts
 from swarmpy.ports.task_access import TaskAccess
 from swarmpy.streams.calls import Handler, answer
+from swarmpy.streams.task_group import TaskGroup
 
 logger = logging.getLogger(__name__)
 
 SEARCH_TIMEOUT = 60.0
 """Seconds for one container, which cannot be removed meanwhile."""
+REPLY_TIMEOUT = 8.0
+"""Seconds after which a manager gets what has been found. Its call times out a little later."""
 
 
 class DatabaseSearch:
@@ -28,9 +32,15 @@ class DatabaseSearch:
 
         async def search(request: Request) -> Reply:
             found = {}
-            for task in request.tasks:
+
+            async def add(task: str) -> None:
                 if container := container_of(task):
                     found[task] = await self.find(task, container.id)
+
+            with suppress(TimeoutError):  # one slow container must not hide what the others have
+                async with asyncio.timeout(REPLY_TIMEOUT), TaskGroup() as group:
+                    for task in request.tasks:
+                        group.create_task(add(task))
             return Reply(tasks=found)
 
         return [answer(DATABASES, search)]

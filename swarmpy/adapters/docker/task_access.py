@@ -16,6 +16,7 @@ import aiohttp
 
 from swarmpy.adapters.docker.client import READ_TIMEOUT, DockerClient
 from swarmpy.adapters.docker.decoding import decode_error
+from swarmpy.adapters.docker.layers import written_files
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.model.databases import SQLITE_HEADER
 from swarmpy.model.streams.task_access import Reply
@@ -49,11 +50,22 @@ class EngineTaskAccess:
         return [mount["Source"] for mount in mounts if mount.get("Type") == "bind"]
 
     async def layer_databases(self, container_id: str) -> tuple[str, ...]:
-        """Return the paths of SQLite databases that a container has written outside its mounts."""
+        """Return the paths of SQLite databases that a container has written outside its mounts.
+
+        To list the changes, the Engine compares every file of the image. Only the driver overlay2 tells
+        where the writable layer is, so that this can be avoided.
+        """
         container = f"/containers/{container_id}"
-        changes = await self._client.request("GET", f"{container}/changes", read_timeout=None, slow=True)
-        changed = [item["Path"] for item in changes or () if item["Kind"] != _DELETED]
-        mounts = (await self._client.request("GET", f"{container}/json")).get("Mounts") or ()
+        details = await self._client.request("GET", f"{container}/json")
+        layers = (details.get("GraphDriver") or {}).get("Data") or {}
+        if {"UpperDir", "LowerDir"} <= layers.keys():
+            changed = await asyncio.to_thread(
+                written_files, layers["UpperDir"], layers["LowerDir"].split(":")
+            )
+        else:
+            changes = await self._client.request("GET", f"{container}/changes", read_timeout=None, slow=True)
+            changed = [item["Path"] for item in changes or () if item["Kind"] != _DELETED]
+        mounts = details.get("Mounts") or ()
         paths = candidates(changed, (mount["Destination"] for mount in mounts))
         return tuple(sorted([path for path in paths if await self._is_database(container, path)]))
 

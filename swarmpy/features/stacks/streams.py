@@ -110,37 +110,40 @@ async def with_hidden_files(store: BlobStore | None, state: ClusterState, planne
 async def with_layer_databases(
     open_stream: OpenStream, state: ClusterState, planned: list[Step]
 ) -> list[Step]:
-    """Return the steps with a warning for each service whose replaced task has a SQLite file in no mount."""
+    """Return the steps with a warning for each service whose replaced task has a SQLite file in no mount.
 
-    async def checked(step: Step) -> Step:
-        if not (step.restarts and isinstance(step.command, UpdateService)):
+    Each node is asked once. If that fails, it still searches each container once that has stopped.
+    """
+    replaced = [_first_replaced(state, step) for step in planned]
+    found: dict[str, tuple[str, ...]] = {}
+
+    async def search(node: Node, tasks: tuple[str, ...]) -> str:
+        request = image_volumes.Request(tasks=tasks)
+        reply = await call_node(open_stream, node, image_volumes.DATABASES, request)
+        found.update((key, reply.tasks.get(key, ())) for key in tasks)
+        return ""
+
+    def checked(step: Step, pair: tuple[Service, Task] | None) -> Step:
+        if pair is None:
             return step
-        wanted = Service(id=step.id, name=step.name, spec=step.command.spec)
-        running = (
-            task for task in running_tasks(state, wanted) if is_reachable(state.nodes.get(task.node_id))
-        )
-        if (task := min(running, key=attrgetter("slot", "id"), default=None)) is None:
-            return step
-        if not (paths := await _layer_databases(open_stream, state, task)):
+        wanted, task = pair
+        paths = [path[:MAX_PATH_LENGTH] for path in found.get(task.id, ())[:MAX_IMAGE_VOLUMES]]
+        if not paths:
             return step
         return replace(step, warnings=(*step.warnings, ": ".join(unmounted.sqlite(wanted, task, paths))))
 
-    return list(await asyncio.gather(*map(checked, planned)))
+    await ask_nodes(state, (task for _, task in filter(None, replaced)), search)
+    return list(map(checked, planned, replaced, strict=True))
 
 
-async def _layer_databases(open_stream: OpenStream, state: ClusterState, task: Task) -> list[str]:
-    """Ask the task's node. If that fails, the node still searches the container once it has stopped."""
-    paths: list[str] = []
-
-    async def search(node: Node, tasks: tuple[str, ...]) -> str:
-        reply = await call_node(
-            open_stream, node, image_volumes.DATABASES, image_volumes.Request(tasks=tasks)
-        )
-        paths.extend(path[:MAX_PATH_LENGTH] for path in reply.tasks.get(task.id, ())[:MAX_IMAGE_VOLUMES])
-        return ""
-
-    await ask_nodes(state, [task], search)
-    return paths
+def _first_replaced(state: ClusterState, step: Step) -> tuple[Service, Task] | None:
+    """Return the service as a step leaves it, and the first of the running tasks that the step replaces."""
+    if not (step.restarts and isinstance(step.command, UpdateService)):
+        return None
+    wanted = Service(id=step.id, name=step.name, spec=step.command.spec)
+    running = (task for task in running_tasks(state, wanted) if is_reachable(state.nodes.get(task.node_id)))
+    task = min(running, key=attrgetter("slot", "id"), default=None)
+    return None if task is None else (wanted, task)
 
 
 def _log_keepers(state: ClusterState) -> list[Node]:

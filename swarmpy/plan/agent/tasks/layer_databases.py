@@ -1,7 +1,7 @@
 """Chooses the files in a container's writable layer that may be SQLite databases.
 
 The layer is lost with the task. It is searched only when a task is replaced on request, and only in one
-replica of a service, because the Engine compares the whole file system for that.
+replica of a service, because the Engine may have to compare the whole file system for that.
 """
 
 import posixpath
@@ -16,6 +16,7 @@ _IGNORED_TREES = (
     *("/dev", "/run", "/tmp", "/var/cache", "/var/log", "/var/run", "/var/tmp"),  # noqa: S108  only compared
     *("/usr/lib", "/usr/share/fonts", "/var/lib/dnf", "/var/lib/rpm"),
 )
+_IGNORED_PREFIXES = tuple(f"{tree}/" for tree in _IGNORED_TREES)
 _IGNORED_FOLDERS = frozenset({"__pycache__", "node_modules", ".cache", ".mozilla", ".npm", ".pki"})
 
 
@@ -26,12 +27,17 @@ def search(local: LocalTask, container: Container | None) -> tuple[FindDatabases
     return (FindDatabases(local.id, container.id),)
 
 
+def is_ignored(path: str) -> bool:
+    """Return whether a path is where programs keep only caches and temporary files."""
+    return f"{path}/".startswith(_IGNORED_PREFIXES) or not _IGNORED_FOLDERS.isdisjoint(path.split("/"))
+
+
 def candidates(changed: Collection[str], mounted: Iterable[str]) -> list[str]:
     """Return the paths to read, the most likely first. `changed` includes the parents of changed files."""
-    trees = tuple(f"{path.rstrip('/')}/" for path in (*_IGNORED_TREES, *mounted))
+    mounts = tuple(f"{path.rstrip('/')}/" for path in mounted)
     is_likely: dict[str, bool] = {}
     for path in set(changed) - set(map(posixpath.dirname, changed)):
-        if f"{path}/".startswith(trees) or _IGNORED_FOLDERS.intersection(path.split("/")):
+        if is_ignored(path) or f"{path}/".startswith(mounts):
             continue
         stem, _, suffix = path.rpartition("-")
         if suffix in ("wal", "shm", "journal"):  # the database itself may be unchanged so far
