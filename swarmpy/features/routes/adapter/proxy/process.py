@@ -37,6 +37,7 @@ class MasterProcess:
         self.directory = directory
         self.socket = directory / "run/master.sock"
         self._pid_file = directory / "run/pid"
+        self._own_arguments = {bytes(self.socket), bytes(directory / MAIN_FILE)}
 
     def prepare(self) -> None:
         """Create the directory, whose files inherit the proxy's group, and protect a proxy that runs."""
@@ -64,9 +65,8 @@ class MasterProcess:
         return 0
 
     def _is_ours(self, pid: int) -> bool:
-        with suppress(OSError):
-            arguments = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-            return bytes(self.socket) in arguments and bytes(self.directory / MAIN_FILE) in arguments
+        with suppress(OSError), open(f"/proc/{pid}/cmdline", "rb", buffering=0) as file:
+            return self._own_arguments.issubset(file.read().split(b"\0"))
         return False
 
     def runs_in(self, namespace: str) -> bool:

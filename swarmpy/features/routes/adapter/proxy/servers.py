@@ -9,7 +9,7 @@ import csv
 import re
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence, Set
+from collections.abc import Awaitable, Callable, Iterator, Sequence, Set
 from typing import NamedTuple
 
 from swarmpy.model.streams.traffic import STATUS_CLASSES, PoolTraffic
@@ -19,6 +19,7 @@ _SESSION = re.compile(
     r"(0x[0-9a-f]+): .* be=(\S+:\S+) srv=(\S+\.\d+) .* epoch=(\S+) "
     r".* rq\[\S*an=([0-9a-f]+)h.* rp\[\S*an=([0-9a-f]+)h.* scb=\[(\d+),"
 )
+_NUMBER = re.compile(r"[0-9]{1,18}")
 _QUEUED = "2"
 """SC_ST_QUE. A sticky request has its server already while it waits for a slot."""
 _WAITS_FOR_HEADERS = 0x400000
@@ -134,19 +135,29 @@ def parse_pools(lines: Sequence[str]) -> dict[str, PoolTraffic]:
     """Parse the backends' rows of `show stat` into the routes' pools, without their tasks."""
     return {
         name: PoolTraffic({}, _sum(row, "stot"), is_vacant=row.get("act") == "0", refused=_sum(row, "econ"))
-        for row in csv.DictReader(lines, quoting=csv.QUOTE_NONE)
+        for row in _rows(lines, "# pxname", "stot", "act", "econ")
         if ":" in (name := row.get("# pxname") or "")
     }
 
 
 def is_idle(lines: Sequence[str]) -> bool:
     """Return whether the backends' rows of `show stat` have no request in progress."""
-    return not any(_sum(row, "scur") for row in csv.DictReader(lines, quoting=csv.QUOTE_NONE))
+    return not any(_sum(row, "scur") for row in _rows(lines, "scur"))
+
+
+def _rows(lines: Sequence[str], *columns: str) -> Iterator[dict[str, str]]:
+    """Yield some columns of `show stat`. It has about 200, and an idle node reads it every few seconds."""
+    header = lines[0].split(",") if lines else []
+    wanted = {column: header.index(column) for column in columns if column in header}
+    end = max(wanted.values(), default=0) + 1
+    for line in lines[1:]:
+        cells = line.split(",", end)
+        yield {column: cells[index] for column, index in wanted.items() if index < len(cells)}
 
 
 def _sum(row: dict[str, str], *columns: str) -> int:
     values = (row.get(column) or "" for column in columns)
-    return sum(int(value) for value in values if re.fullmatch(r"[0-9]{1,18}", value))
+    return sum(int(value) for value in values if _NUMBER.fullmatch(value))
 
 
 def parse_pending(lines: Sequence[str]) -> set[Request]:
