@@ -10,6 +10,8 @@ import argparse
 import compileall
 import os
 import re
+import subprocess
+import sys
 import tempfile
 import time
 from collections import Counter
@@ -68,8 +70,11 @@ def measure(one: Swarmpy, folder: Path, samples: Samples, case: str, options: ar
     key = cluster.swarmpy("snapshot", "create", "--quiet", seconds=600).stdout.strip()
     samples.add(f"{case}: time (s)", one.name, time.monotonic() - started)
     wait_until(is_over, WAIT_TIMEOUT, "retention has ended")
-    samples.add(f"{case}: CPU (s)", one.name, daemons_cpu_seconds(cluster) - used)
+    used = daemons_cpu_seconds(cluster) - used
     accounts = accounted.collect(one.lab, folder)
+    samples.add(f"{case}: CPU (s)", one.name, used)
+    own = sum(account["daemon"]["seconds"] for account in accounts.values())
+    samples.add(f"{case}: of that, child processes (s)", one.name, used - own)
     processes = sum((Counter(account["processes"]) for account in accounts.values()), Counter())
     samples.add(f"{case}: processes", one.name, processes.total())
     if options.profile:
@@ -103,7 +108,9 @@ def main() -> None:
             one.wrapper = accounted.wrapper(folder)
             if version:
                 one.name = f"swarmpy {version}"
-                one.wrapper = (*release.check_out(folder / "release", version), *one.wrapper)
+                prefix = release.check_out(folder / "release", version)
+                subprocess.run([*prefix, sys.executable, "-m", "compileall", "-qq", "swarmpy"], check=True)
+                one.wrapper = (*prefix, *one.wrapper)
             one.form()
             create_stacks(one, options.stacks)
             write(one, options.stacks)
