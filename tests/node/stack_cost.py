@@ -60,4 +60,4 @@ def release_cost(services: int) -> Cost:
 
 
 if __name__ == "__main__":
-    _compare("25 and 50 services", release_cost(25), release_cost(50))
+    _compare("10 and 20 services", release_cost(10), release_cost(20))
