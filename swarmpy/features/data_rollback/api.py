@@ -1,10 +1,12 @@
-"""`/swarmpy/v1/stacks/{name}/data-rollback`: returns a stack to an earlier release, with its data."""
+"""`/swarmpy/v1/stacks/{name}/data-rollback`: returns a stack to an earlier release or time, with its data."""
 
 import shlex
 from collections.abc import Callable
 from functools import partial
+from typing import Annotated
 
 from aiohttp import web
+from msgspec import Meta
 from msgspec.structs import replace
 
 from swarmpy.api import render
@@ -23,16 +25,18 @@ from swarmpy.model.commands import StartRelease
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Release, ReleaseData
 from swarmpy.model.snapshots import Manifest, erased_ids, host_of, is_path
+from swarmpy.model.specs import SECOND
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.commands import check_rolled_back
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.releases import data, history, local_copies
+from swarmpy.plan.releases import data, local_copies
 from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import repositories
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.data_rollback.plan import choice
 lazy from swarmpy.features.data_rollback.plan.choice import Choice, preceding
+lazy from swarmpy.features.snapshots.api.moments import Finder
 lazy from swarmpy.features.snapshots.api.volume_restores import restic_errors
 lazy from swarmpy.features.snapshots.plan.owners import Access
 lazy from swarmpy.features.snapshots.port.restic import Restic
@@ -46,6 +50,10 @@ class Body(releases.RollbackBody, frozen=True, rename="pascal"):
 
     volumes: tuple[str, ...] = ()
     no_snapshot: bool = False
+    at: Annotated[int, Meta(ge=0, le=1 << 33)] | None = None
+    span: Annotated[int, Meta(ge=1, le=1 << 33)] = 1
+    snapshot: str = ""
+    """These three choose the data by its time, as the parameters of a volume's restore do."""
 
 
 class DataRollbackApi:
@@ -82,12 +90,19 @@ class DataRollbackApi:
         state = await self._after_uploads(stack)
         if require_cluster(state).snapshots is None and not params.no_snapshot:
             raise FailedPrecondition(f"the present data cannot be kept, because {NOT_CONFIGURED}")
-        now = max(state.at, self._context.clock.now())
         current = releases.latest(state, stack)
-        target, following = choice.choose_releases(now, state, current, params.to, params.volumes)
+        if params.snapshot or params.at is not None:
+            at = params.snapshot or (params.at or 0) * SECOND
+            moment = await Finder(self._restic(), state, at, params.span).stack(stack)
+            target = choice.release_at(state, current, moment, params.to, params.volumes)
+            manifests, source, times = [moment.manifest], choice.source_at(stack, moment), moment.notes
+        else:
+            now = max(state.at, self._context.clock.now())
+            target, following = choice.choose_releases(now, state, current, params.to, params.volumes)
+            manifests = await self._manifests(state, following)
+            source, times = choice.source_before(state, following, manifests), ()
         target, notes = choice.without_failures(state, target)
-        manifests = await self._manifests(state, following)
-        chosen = choice.choose_volumes(state, following, manifests, params.volumes)
+        chosen = choice.choose_volumes(state, source, params.volumes)
         if (user := restricted_user()) is not None:
             for restore in chosen.restores:
                 check_rolled_back(state, user, stack, restore.name)
@@ -108,12 +123,12 @@ class DataRollbackApi:
             )
             follows = current.number if params.current is None else params.current
             await self._context.submit(StartRelease(release=release, follows=follows))
-        present = max(item.number for item in history.releases_of(state, stack) if item.specs)
+        present = choice.present_number(state, stack)
         undo = f"swarmpy stack rollback --data --to {present} {shlex.join((stack, *params.volumes))}"
         return steps, {
             "release": None if dry_run else current.number + 1,
             "target": releases.summary(state, target),
-            "data": _render(state, chosen, notes) | {"undo": "" if params.no_snapshot else undo},
+            "data": _render(state, chosen, [*times, *notes]) | {"undo": "" if params.no_snapshot else undo},
         }
 
     async def _after_uploads(self, stack: str) -> ClusterState:
@@ -142,7 +157,7 @@ class DataRollbackApi:
                     return [*found, *local]
         raise FailedPrecondition(
             f"there is no snapshot from just before release {following.number}: it has expired, or was not "
-            "taken. Choose another in 'swarmpy snapshot ls', and use 'swarmpy snapshot restore --at'"
+            f"taken. Choose another in 'swarmpy snapshot ls --stack {following.stack}', and name it with --at"
         )
 
 

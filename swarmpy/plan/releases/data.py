@@ -246,6 +246,9 @@ def is_undone(state: ClusterState, job: Service) -> bool:
     rollbacks = [item for item in releases if item.data and item.data.phase == "done"]
     if not rollbacks or rollbacks[-1].created_at < job.last_execution:
         return _was_restored(state, job, job.last_execution)
+    volumes = rollbacks[-1].data.volumes if rollbacks[-1].data else ()
+    if volumes and all(0 < one.taken_at < job.last_execution for one in volumes):
+        return True  # with --at, the data may be older than the release
     by_number = {item.number: item for item in releases}
     restored = by_number.get(rollbacks[-1].restores)
     while restored is not None and restored in rollbacks and job.name not in restored.changed:

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.cli.commands.backup.times import _last_time_of_day
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.snapshots.adapter.restic import make_restic
 from swarmpy.features.snapshots.cli import restore
-from swarmpy.features.snapshots.cli.restore import _last_time_of_day
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.snapshots.streams.cluster import save_cluster
 from swarmpy.features.snapshots.streams.repository import write_manifest

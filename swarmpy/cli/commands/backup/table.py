@@ -14,8 +14,9 @@ CREDENTIAL_FLAGS = (
     Flag("password-file", STRING, 'File with the password that encrypts the repository ("-" for stdin)'),
     Flag("ssh-key", STRING, "File with the private key for SFTP"),
 )
+AT = Flag("at", STRING, "Snapshot ID, or use the latest up to a timestamp, 23:02 or an age such as 36h")
 SNAPSHOT_CHOICE = (
-    Flag("at", STRING, "Snapshot ID, or use the latest up to a timestamp, 23:02 or an age such as 36h"),
+    AT,
     Flag("cluster", STRING, "ID of the cluster whose snapshots to use, if the repository has several"),
 )
 RESTORE_FROM_SNAPSHOT = "swarmpy.features.snapshots.cli.restore:restore_cluster"

@@ -2,16 +2,18 @@
 
 import dataclasses
 import shlex
-from collections.abc import Collection, Iterator, Mapping, Sequence, Set
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import pairwise
 
 from msgspec.structs import replace
 
+from swarmpy.features.snapshots.plan.moments import Entries, Moment
 from swarmpy.features.stacks.plan.deploy import Step
 from swarmpy.features.stacks.plan.releases import rollback, run_once
 from swarmpy.features.stacks.plan.settings.stored import of_release
 from swarmpy.model.commands import RemoveService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.objects import Release, ReleaseSpec, Service, Snapshot, VolumeRestore
 from swarmpy.model.snapshots import Manifest, ResticSnapshot
 from swarmpy.model.specs import service_view
@@ -21,7 +23,7 @@ from swarmpy.plan.releases import coverage, data, history, specs
 from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.recovery import age
-from swarmpy.plan.volumes.saved import Key
+from swarmpy.plan.volumes.saved import Key, short_time
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.changes import Delete
 from swarmpy.state.cluster_state import ClusterState
@@ -33,6 +35,58 @@ class Choice:
 
     restores: list[VolumeRestore] = dataclasses.field(default_factory=list)
     left: dict[str, str] = dataclasses.field(default_factory=dict)
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Source:
+    """The data to return to. `when` describes its time to users."""
+
+    stack: str
+    entries: Entries
+    time: int
+    when: str
+    is_replaced: bool = False
+    """Whether it is what an earlier rollback has replaced."""
+
+
+def source_before(state: ClusterState, following: Release, manifests: Sequence[Manifest]) -> Source:
+    """Return the data from just before a release. `manifests` are those `preceding` it."""
+    own = (entry for one in manifests for entry in one.volumes if entry.snapshot_id == one.id)
+    return Source(
+        stack=following.stack,
+        entries={(entry.name, sources.holder_id(state, entry)): entry for entry in own},
+        time=following.created_at,
+        when=f"before release {following.number}",
+        is_replaced=following.data is not None,
+    )
+
+
+def source_at(stack: str, moment: Moment) -> Source:
+    """Return the data of a moment."""
+    return Source(
+        stack=stack, entries=moment.entries, time=moment.taken_at, when=f"of {short_time(moment.taken_at)}"
+    )
+
+
+def release_at(
+    state: ClusterState, current: Release, moment: Moment, number: int | None, named: Sequence[str]
+) -> Release:
+    """Return the release to run on a moment's data: `number`, or else its own. Raises ClusterError."""
+    if number is not None:
+        return rollback.choose_target(state, current, number)
+    if moment.release is not None:
+        return moment.release
+    words = ("--at", moment.manifest.id[:SHORT_ID_LENGTH], "--to", str(present_number(state, current.stack)))
+    raise FailedPrecondition(
+        f"the release of {short_time(moment.taken_at)} has expired, so nothing was changed. If the present "
+        f"code can read the data of that time, return the data alone with 'swarmpy stack rollback --data "
+        f"{shlex.join((*words, current.stack, *named))}'"
+    )
+
+
+def present_number(state: ClusterState, stack: str) -> int:
+    """Return the number of the stack's last release whose specs are on record."""
+    return max((item.number for item in history.releases_of(state, stack) if item.specs), default=0)
 
 
 def choose_releases(
@@ -47,13 +101,13 @@ def choose_releases(
         if item.number > last.number + 1 and item.changed:  # empty ones leave gaps too
             raise FailedPrecondition(
                 f"release {last.number + 1} has expired, so the data of release {number} cannot be found: "
-                "choose a later one, or a snapshot in 'swarmpy snapshot ls'"
+                "choose a later one, or a time with --at"
             )
         if data.may_change_data(state, item):
             return target, item
     raise FailedPrecondition(
-        f"no release after {number} has changed an image or run a job: leave out --data, or return a "
-        "volume to a time with 'swarmpy snapshot restore'"
+        f"no release after {number} has changed an image or run a job: leave out --data, or choose a "
+        "time with --at"
     )
 
 
@@ -67,13 +121,13 @@ def _default_releases(
     if last is None or first is None:
         raise FailedPrecondition(
             f"no release of stack {releases[-1].stack} has changed an image or run a job: leave out --data, "
-            "or return a volume to a time with 'swarmpy snapshot restore'"
+            "or choose a time with --at"
         )
     if (target := data.predecessor(state, first)) is None:
         advice = data.restore_advice(state, first)
         raise FailedPrecondition(
             f"release {first.number} is the first of stack {first.stack} on record, so there is no earlier "
-            f"code to return to: {advice or "return a volume to a time with 'swarmpy snapshot restore'"}"
+            f"code to return to: {advice or 'choose a time with --at'}"
         )
     later = [item for item in changes if item.number > last.number]
     undone = [first] if first.id == last.id else [first, last]
@@ -147,26 +201,22 @@ def preceding_runs(state: ClusterState, release: Release) -> list[Snapshot]:
     )
 
 
-def choose_volumes(
-    state: ClusterState, following: Release, manifests: Sequence[Manifest], named: Collection[str]
-) -> Choice:
-    """Decide on each volume of the stack. `manifests` are those `preceding` it. Raises ClusterError."""
-    own = (entry for one in manifests for entry in one.volumes if entry.snapshot_id == one.id)
-    entries = {(entry.name, sources.holder_id(state, entry)): entry for entry in own}
+def choose_volumes(state: ClusterState, source: Source, named: Collection[str]) -> Choice:
+    """Decide on each volume of the stack. Raises ClusterError."""
+    entries = source.entries
     stored = {name for name, _ in entries}
     if unknown := set(named) - stored:
         raise InvalidArgument(
-            f"the snapshot before release {following.number} has no volume {listed(unknown)}: it has "
-            f"{listed(stored) or 'none'}"
+            f"the snapshot {source.when} has no volume {listed(unknown)}: it has {listed(stored) or 'none'}"
         )
-    present = coverage.of_stack(state, following.stack)
-    if not named and not following.data:
-        _check_whole(state, following, present, entries.keys())
+    present = coverage.of_stack(state, source.stack)
+    if not named and not source.is_replaced:
+        _check_whole(state, source, present)
     choice = Choice()
     for key, entry in sorted(entries.items()):
         if named and entry.name not in named:
             choice.left[entry.name] = "it is not named"
-        elif not named and (reason := _needs_naming(state, following, key, present.get(key))):
+        elif not named and (reason := _needs_naming(state, source, key, present.get(key))):
             choice.left[entry.name] = f"{reason}, so it goes back only if it is named"
         else:
             _check_node(state, *key)
@@ -184,22 +234,20 @@ def choose_volumes(
     return choice
 
 
-def _check_whole(
-    state: ClusterState, following: Release, present: Mapping[Key, coverage.Data], stored: Set[Key]
-) -> None:
-    if reason := coverage.obstacle(state, present, stored, following.created_at):
-        names = ", ".join(sorted({name for name, _ in stored})) or "none"
+def _check_whole(state: ClusterState, source: Source, present: Mapping[Key, coverage.Data]) -> None:
+    if reason := coverage.obstacle(state, present, source.entries.keys(), source.time):
+        names = ", ".join(sorted({name for name, _ in source.entries})) or "none"
         raise FailedPrecondition(
-            f"only a part of the data would go back to before release {following.number}: {reason}. Nothing "
+            f"only a part of the data would go back to {source.when.removeprefix('of ')}: {reason}. Nothing "
             f"was changed. To go on, name the volumes that should go back; the snapshot has {names}"
         )
 
 
-def _needs_naming(state: ClusterState, following: Release, key: Key, present: coverage.Data | None) -> str:
+def _needs_naming(state: ClusterState, source: Source, key: Key, present: coverage.Data | None) -> str:
     """What a rollback has replaced returns as a whole, unless another stack writes to it."""
     if present is None:
-        present = coverage.of_unused(state, following.stack, key)
-    return present.stays if present.is_shared or not following.data else ""
+        present = coverage.of_unused(state, source.stack, key)
+    return present.stays if present.is_shared or not source.is_replaced else ""
 
 
 def _check_node(state: ClusterState, name: str, node_id: str) -> None:

@@ -186,7 +186,7 @@ class SnapshotStreams:
                 outcomes = [ss.Outcome(name=one.name, error=str(error), disturbed=True) for one in volumes]
             except FreezeTimeoutError as error:
                 outcomes = [ss.Outcome(name=one.name, error=str(error), too_slow=True) for one in volumes]
-            cost = round((self._live.cpu_time() - began) * SECOND)
+            cost = round((self._live.cpu_time() - began - save.others_cost) * SECOND)
             outcomes = [replace(one, cost=cost // len(outcomes)) for one in outcomes]
             return _reply([*outcomes, *slow], failed)
 
@@ -283,6 +283,8 @@ class _Save:
         self._unmounted: set[str] = set()
         self._parents: dict[str, ss.Parent] = {}
         self._frozen_for = 0.0
+        self.others_cost = 0.0
+        """The CPU seconds that the node spent on the stack's other volumes while this waited for them."""
 
     async def run(self, volumes: list[LocalVolume], failed: dict[str, str]) -> list[ss.Outcome]:
         """Return each volume's outcome, or put its error in `failed`. One that concerns all is raised."""
@@ -404,9 +406,11 @@ class _Save:
             previous = seconds
 
     async def _await_turn(self) -> None:
-        """Wait until the other nodes with volumes of the same services are ready too."""
+        """Wait until the other volumes of the same instant are ready too."""
+        began = self._live.cpu_time()
         await self._channel.send({"ready": True})
         self._parents = decoding.convert((await self._receive()).get("freeze"), dict[str, ss.Parent])
+        self.others_cost = self._live.cpu_time() - began
 
     async def _freeze(self, volumes: list[LocalVolume]) -> None:
         names = [volume.name for volume in volumes]

@@ -1,20 +1,18 @@
 """Handlers for `swarmpy snapshot restore` and `swarmpy restore --from-snapshot`."""
 
 import json
-import re
 import shlex
 import time
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from swarmpy.cli.commands.backup.report import SECOND, describe, next_steps, restore_query, taken
+from swarmpy.cli.commands.backup.report import describe, next_steps, restore_query, taken
+from swarmpy.cli.commands.backup.times import snapshot_query
 from swarmpy.cli.commands.swarm.handlers import connect_or_start_daemon, report_interrupted
-from swarmpy.cli.commands.system.events import parse_time
 from swarmpy.cli.commands.volumes.handlers import volume_path
 from swarmpy.cli.commands.volumes.progress import Progress
 from swarmpy.cli.format.human import escape_control, format_bytes, time_ago
-from swarmpy.cli.format.output import echo, echo_lines, print_list, warn
+from swarmpy.cli.format.output import echo, echo_lines, print_list
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
 from swarmpy.client.outage import outlast_outage
@@ -26,40 +24,10 @@ _HEADERS = {"Name": "VOLUME", "From": "FROM", "Taken": "TAKEN", "Size": "SIZE", 
 _NO_RESULT = "the daemon ended the restore without a result: check `swarmpy snapshot restore --list`"
 
 Json = dict[str, Any]
-_SNAPSHOT_ID = re.compile(r"(?!(\d+[hmnsu]+)+$)[0-9a-z]{12,25}")
-"""An ID as listings show it, which is no duration."""
-_TIME_OF_DAY = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9]))?(Z?)")
-_WHOLE_MINUTE = re.compile(r"([0-9-]+[T ])?[0-9]+:[0-9]+(Z|[+-].*)?")
 
 
 def _snapshot_query(parsed: ParsedArgs) -> dict[str, str]:
-    query = {"cluster": parsed.get_str("cluster")}
-    if _SNAPSHOT_ID.fullmatch(parsed.get_str("at")):
-        query["snapshot"] = parsed.get_str("at")
-    elif parsed.has("at"):
-        seconds = _last_time_of_day(parsed.get_str("at"))
-        seconds = seconds or parse_time("at", parsed.get_str("at"), time.time_ns()) // SECOND
-        if _WHOLE_MINUTE.fullmatch(parsed.get_str("at")):
-            seconds += 59
-            query["span"] = "60"
-        query["at"] = str(seconds)
-        if not parsed.get_bool("quiet"):
-            limit = datetime.fromtimestamp(seconds).astimezone()
-            warn(f"Looking for the last snapshot up to {limit:%F %T %Z (%z)}")
-    return query
-
-
-def _last_time_of_day(text: str) -> int:
-    """Return the Unix time at which this machine's clock last showed HH:MM[:SS][Z], or 0 for other text."""
-    if not (found := _TIME_OF_DAY.fullmatch(text)):
-        return 0
-    now = datetime.now(
-        UTC if found[4] else None
-    )  # a fixed offset would be wrong across a change to summer time
-    then = now.replace(hour=int(found[1]), minute=int(found[2]), second=int(found[3] or 0))
-    if then > now:
-        then -= timedelta(days=1)
-    return int(then.timestamp())
+    return {"cluster": parsed.get_str("cluster")} | snapshot_query(parsed)
 
 
 def _events(

@@ -49,7 +49,6 @@ from swarmpy.pki.backup import SALT_BYTES
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.releases import local_copies
-from swarmpy.plan.volumes.mounts import record_of
 from swarmpy.ports import Body, Clock, Entropy, Stream
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, call_node, open_call
@@ -110,7 +109,7 @@ class Capture:
         self._activities = activities
         self._cluster_id = state.cluster.id
         self._busy = defaultdict[str, asyncio.Lock](asyncio.Lock)
-        """By node ID. A node works on one group at a time, apart from snapshot commands."""
+        """By node ID. A node works on one stack or group at a time, apart from snapshot commands."""
         self._freezing = defaultdict[str, asyncio.Lock](asyncio.Lock)
         """By service name. Replicas that have a group each are frozen in turn."""
         self._extended = set(run.required)
@@ -133,8 +132,8 @@ class Capture:
         try:
             async with TaskGroup() as tasks:
                 tasks.create_task(self._open_and_save_cluster(results))
-                for group in results.selection.groups:
-                    tasks.create_task(self._save_in_turn(group, results))
+                for groups in selection.by_stack(self._state, results.selection.groups):
+                    tasks.create_task(self._save_in_turn(groups, results))
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         if self._run.scheduled:  # a held copy is stored by its own snapshot
@@ -147,11 +146,11 @@ class Capture:
         await self._remove_unused_copies(answered, results)
         return run
 
-    async def _save_in_turn(self, group: selection.Group, results: Results) -> None:
-        keys = selection.keys_of(group)
+    async def _save_in_turn(self, groups: Sequence[selection.Group], results: Results) -> None:
+        keys = selection.keys_of(*groups)
         timeout = MAX_TURN_WAIT if self._run.scheduled else None
         if not await self._resources.turns.with_volumes(
-            keys, partial(self._save_group, group, results), timeout
+            keys, partial(self._save_groups, groups, results), timeout
         ):
             results.outcomes |= {key: ss.Outcome(name=key[0], held=True) for key in keys}
 
@@ -244,7 +243,7 @@ class Capture:
             await find_volumes(self._resources.open_stream, node)
             return ""
 
-        nodes = [part.node for part in lost]
+        nodes = {part.node.id: part.node for part in lost}.values()
         return len(await ask_each(nodes, lambda node: self._outlast_absence(node, ask))) < len(nodes)
 
     async def _read_repository(self) -> list[ResticSnapshot]:
@@ -306,13 +305,21 @@ class Capture:
             results.errors += errors
         del self._activities[""]
 
-    async def _save_group(self, group: selection.Group, results: Results) -> None:
-        if self._extended.intersection(selection.keys_of(group)):
-            self._extended.update(selection.keys_of(group))
-        changing: dict[str, set[str]] = {node_id: set() for node_id in group}
+    async def _save_groups(self, groups: Sequence[selection.Group], results: Results) -> None:
+        """Store the groups as of one instant. Each has its own freezes, limits and errors.
+
+        One that does not freeze in time for the others is then stored alone.
+        """
+        for keys in map(selection.keys_of, groups):
+            if self._extended.intersection(keys):
+                self._extended.update(keys)
+        changing = defaultdict[str, set[str]](set)
         for attempt in range(MAX_ATTEMPTS):
             await asyncio.sleep(attempt * RETRY_INTERVAL)
-            parts = [self._part(key, names, changing[key]) for key, names in group.items()]
+            by_group = [
+                [self._part(key, names, changing[key]) for key, names in one.items()] for one in groups
+            ]
+            parts = [part for own in by_group for part in own]
             instant = await self._attempt(parts)
             if all(part.copied for part in parts):  # a release has begun, so there is no second chance
                 break
@@ -322,21 +329,25 @@ class Capture:
                 [one for one in parts if one.lost]
             )
             is_disturbed = any(one.disturbed for part in parts for one in part.outcomes)
-            if not (self._extend_freeze(group, parts) or returned or is_disturbed):
+            extended = [own for own in by_group if self._extend_freeze(own)]
+            if not (extended or returned or is_disturbed):
                 break
         for part in parts:
             for outcome in part.outcomes:
                 key = outcome.name, part.node.id
                 results.outcomes[key] = outcome
                 results.instants[key] = instant
+        for group, own in zip(groups, by_group, strict=True):
+            if len(groups) > 1 and any(part.was_late for part in own):
+                await self._save_groups([group], results)
 
-    def _extend_freeze(self, group: selection.Group, parts: list[Part]) -> bool:
+    def _extend_freeze(self, group: list[Part]) -> bool:
         """Give a scheduled snapshot a longer freeze if a brief one has timed out, and return whether to."""
         longer = freeze_timeout(self._settings, self._run, is_extended=True) / SECOND
-        is_slow = any(one.too_slow for part in parts for one in part.outcomes)
-        if not (self._run.scheduled and is_slow and parts[0].params.freeze_timeout < longer):
+        is_slow = any(one.too_slow for part in group for one in part.outcomes)
+        if not (self._run.scheduled and is_slow and group[0].params.freeze_timeout < longer):
             return False
-        self._extended.update(selection.keys_of(group))
+        self._extended.update(key for part in group for key in part.keys)
         return True
 
     def _part(self, node_id: str, names: tuple[str, ...], changing: set[str]) -> Part:
@@ -371,11 +382,17 @@ class Capture:
         turn only once that has ended, so that a command that hangs keeps no other group from being read.
         """
         everywhere = partial(take_step, parts)
+        preparing = defaultdict[str, asyncio.Lock](asyncio.Lock)
+
+        async def prepare(part: Part) -> None:
+            async with preparing[part.node.id]:  # so that the node can tell what each part has cost
+                await part.prepare(streams, self._resources)
+
         has_command = any(part.params.needs_command for part in parts)
         async with AsyncExitStack() as locks, AsyncExitStack() as streams:
             if not has_command:
                 await self._take_turn(locks, parts)
-            await everywhere(lambda part: part.prepare(streams, self._resources))
+            await everywhere(prepare)
             if has_command:
                 await self._take_turn(locks, parts)
             await self._opened.wait()
@@ -385,9 +402,10 @@ class Capture:
 
     async def _copy_frozen(self, parts: list[Part], parents: Mapping[str, dict[str, ss.Parent]]) -> int:
         """Have the nodes freeze, copy and thaw, and return an instant at which all were frozen."""
-        records = (record_of(self._state, name, one.node.id) for one in parts for name in one.params.volumes)
         async with AsyncExitStack() as locks:
-            for service in sorted({user.service for record in records if record for user in record.users}):
+            for service in sorted(
+                selection.users_of(self._state, (key for one in parts for key in one.keys))
+            ):
                 await locks.enter_async_context(self._freezing[service])
             await take_step(parts, lambda part: part.freeze(parents[part.node.id], alone=len(parts) == 1))
             instant = self._resources.clock.now()
@@ -395,7 +413,7 @@ class Capture:
         return instant
 
     async def _take_turn(self, locks: AsyncExitStack, parts: list[Part]) -> None:
-        for node_id in sorted(part.node.id for part in parts if not part.ended):
+        for node_id in sorted({part.node.id for part in parts if not part.ended}):
             await locks.enter_async_context(self._busy[node_id])
 
     async def _remove_unused_copies(self, nodes: list[Node], results: Results) -> None:
@@ -427,6 +445,7 @@ class Part:
     ) -> None:
         self.node = node
         self.params = params
+        self.keys = [(name, node.id) for name in params.volumes]
         self._activities = activities
         self._grants = grants
         self._access: dict[str, Access] = {}
@@ -435,6 +454,8 @@ class Part:
         self.ended = False
         self.lost = False
         """Whether it ended because the node could not be reached."""
+        self.was_late = False
+        """Whether it ended because the other parts could wait no longer for its freeze."""
         self.copied = False
         """In a deferred save, whether the node reads only its local copies from now on."""
         self.failed: dict[str, str] = {}
@@ -450,7 +471,7 @@ class Part:
             await step(self)
         except (ClusterError, msgspec.ValidationError, TimeoutError) as error:
             self.lost = isinstance(error, Unavailable)
-            late = isinstance(error, TimeoutError)
+            late = self.was_late = isinstance(error, TimeoutError)
             message = "the node did not freeze its containers in time" if late else str(error)
             self._end([ss.Outcome(name=name, error=message, disturbed=late) for name in self.params.volumes])
         if self.ended:

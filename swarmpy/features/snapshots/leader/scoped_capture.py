@@ -6,7 +6,7 @@ later leader stores the copies.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
 from itertools import groupby
 from operator import itemgetter
@@ -102,11 +102,14 @@ class ScopedCapture(Capture):
             self._empty = {key for key, volume in results.selection.volumes.items() if volume.empty}
         errors = results.selection.errors.items()
         await self._settle(VolumeSnapshot(name=key[0], node_id=key[1], error=error) for key, error in errors)
+        sets = selection.by_stack(self._state, results.selection.groups)
+        if self._run.precedes_release:  # a group that misses the deadline must not take others with it
+            sets = [[group] for group in results.selection.groups]
         async with TaskGroup() as tasks:
-            for group in results.selection.groups:
+            for groups in sets:
                 limit = asyncio.timeout_at(self._deadline)
-                self._uncopied |= dict.fromkeys(selection.keys_of(group), limit)
-                tasks.create_task(self._save_in_time(group, results, limit))
+                self._uncopied |= dict.fromkeys(selection.keys_of(*groups), limit)
+                tasks.create_task(self._save_in_time(groups, results, limit))
         return results
 
     async def _store_copies(self, results: Results) -> None:
@@ -119,7 +122,7 @@ class ScopedCapture(Capture):
         await self._open()
         async with TaskGroup() as tasks:
             for node_id, own in groupby(keys, key=itemgetter(1)):
-                tasks.create_task(self._save_group({node_id: tuple(name for name, _ in own)}, results))
+                tasks.create_task(self._save_groups([{node_id: tuple(name for name, _ in own)}], results))
         for key in results.outcomes.keys() & keys:
             results.instants[key] = self._statuses[key].taken_at
             results.outcomes[key] = replace(results.outcomes[key], frozen_for=self._statuses[key].frozen_for)
@@ -134,15 +137,17 @@ class ScopedCapture(Capture):
         paths = {path: limited.get(path, False) for path in own if is_path(path)}
         return tuple(name for name in own if name not in paths), paths
 
-    async def _save_in_time(self, group: selection.Group, results: Results, limit: asyncio.Timeout) -> None:
-        keys = selection.keys_of(group)
+    async def _save_in_time(
+        self, groups: Sequence[selection.Group], results: Results, limit: asyncio.Timeout
+    ) -> None:
+        keys = selection.keys_of(*groups)
         try:
             async with limit:
-                await self._save_or_fail(group, results)
+                await self._save_or_fail(groups, results)
                 if self._unstorable.intersection(keys):
                     for key in keys:
                         results.outcomes.pop(key, None)
-                    await self._save_or_fail(group, results)
+                    await self._save_or_fail(groups, results)
         except TimeoutError:
             error = f"it was not copied within {COPY_TIME:g}s"
             if any(scopes.precedes(one, self._run) for one in scopes.running(self._leader.state)):
@@ -153,13 +158,13 @@ class ScopedCapture(Capture):
         statuses = (uploads.status_of(key, one, results.instants.get(key, now)) for key, one in ended)
         await self._settle(statuses, keys)
 
-    async def _save_or_fail(self, group: selection.Group, results: Results) -> None:
+    async def _save_or_fail(self, groups: Sequence[selection.Group], results: Results) -> None:
         """Give each volume an outcome, unless its copy is held. Note those for which a copy would help."""
-        keys = selection.keys_of(group)
+        keys = selection.keys_of(*groups)
         try:
             if not self._run.precedes_release:
                 await self._open()
-            await self._save_group(group, results)
+            await self._save_groups(groups, results)
         except ResticError as error:
             results.outcomes |= {key: ss.Outcome(name=key[0], error=str(error)) for key in keys}
             is_unstored = True

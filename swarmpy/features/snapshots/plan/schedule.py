@@ -10,7 +10,9 @@ from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import Outcome
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import HOUR, MINUTE
+from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volumes import folders
+from swarmpy.plan.volumes.mounts import record_of
 from swarmpy.plan.volumes.saved import Key, history, latest_stored, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.snapshots.plan.exclusion import excluded_names, recorded_data
@@ -126,15 +128,32 @@ def rests(entries: Iterable[VolumeSnapshot]) -> dict[Key, int]:
     return found
 
 
+def stack_using(state: ClusterState, key: Key) -> str:
+    """Return a stack whose services use the volume, or ""."""
+    record = record_of(state, *key)
+    services = (state.service_named(user.service) for user in (record.users if record else ()))
+    return max(map(stack_of, filter(None, services)), default="")
+
+
 def recent(now: int, state: ClusterState, settings: SnapshotSettings) -> set[Key]:
-    """Return the volumes that a scheduled snapshot need not read yet, or that another is reading."""
+    """Return the volumes that a scheduled snapshot need not read yet, or that another is reading.
+
+    A volume that is due takes along those of its stack that rest no longer than it does. Each snapshot of a
+    stack's costliest volume thus has the whole stack.
+    """
     entries = _entries(state)
-    return {key for run in state.snapshots if not run.ended for key in run.keys} | {
+    good = {key: rest for key, rest in rests(entries.values()).items() if not entries[key].error}
+    resting = {
         key
-        for key, rest in rests(entries.values()).items()
-        if not entries[key].error
-        and 0 < entries[key].taken_at <= now < next_after(settings, entries[key].taken_at + rest)
+        for key, rest in good.items()
+        if 0 < entries[key].taken_at <= now < next_after(settings, entries[key].taken_at + rest)
     }
+    longest: dict[str, int] = {}
+    for key in data_times(state, settings).keys() - resting:
+        if stack := stack_using(state, key):
+            longest[stack] = max(longest.get(stack, 0), good.get(key, 0))
+    left = {key for key in resting if good[key] > longest.get(stack_using(state, key), -1)}
+    return left | {key for run in state.snapshots if not run.ended for key in run.keys}
 
 
 def overdue_at(settings: SnapshotSettings, last_good: int) -> int:

@@ -1,12 +1,13 @@
 """Which volumes a snapshot holds, and which of them it must read at one instant."""
 
-from collections.abc import Mapping, Sequence, Set
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan.exclusion import excluded_names, made_up_names
-from swarmpy.features.snapshots.plan.schedule import is_unasked
+from swarmpy.features.snapshots.plan.schedule import is_unasked, stack_using
 from swarmpy.model import storage
 from swarmpy.model.labels.snapshots import COMMAND_LABEL, is_excluded, matches
 from swarmpy.model.lifecycle import TaskState, holds_resources
@@ -20,7 +21,7 @@ from swarmpy.plan.volume_lifecycle.moves import next_tasks
 from swarmpy.plan.volumes import folders, replicas
 from swarmpy.plan.volumes.binds import pinned_sources
 from swarmpy.plan.volumes.data import classify
-from swarmpy.plan.volumes.mounts import is_local, task_volumes, user_of
+from swarmpy.plan.volumes.mounts import is_local, record_of, task_volumes, user_of
 from swarmpy.plan.volumes.restores import is_restoring
 from swarmpy.plan.volumes.saved import Key, data_of, volume_entries
 from swarmpy.state.cluster_state import ClusterState
@@ -227,9 +228,37 @@ def _expected_on(state: ClusterState, node_id: str, entries: Mapping[Key, Volume
     return sorted(key for key in known if not replicas.is_dormant(state, *key))
 
 
-def keys_of(group: Group) -> list[Key]:
-    """Return a group's volumes."""
-    return [(name, node_id) for node_id, names in group.items() for name in names]
+def keys_of(*groups: Group) -> list[Key]:
+    """Return the groups' volumes."""
+    return [(name, node_id) for group in groups for node_id, names in group.items() for name in names]
+
+
+def by_stack(state: ClusterState, groups: Iterable[Group]) -> list[list[Group]]:
+    """Return the groups in sets that are frozen together, so that a stack's data is of one instant.
+
+    Replicas that have a group each are in different sets, which keeps their service available. A group with
+    a snapshot command is alone: it has no instant, and its command may take long.
+    """
+    alone = []
+    stacks = defaultdict[str, list[list[Group]]](list)
+    for group in groups:
+        stack = max(stack_using(state, key) for key in keys_of(group))
+        if not stack or any(needing_command(state, key).intersection(names) for key, names in group.items()):
+            alone.append([group])
+            continue
+        own = users_of(state, keys_of(group))
+        fitting = (one for one in stacks[stack] if own.isdisjoint(users_of(state, keys_of(*one))))
+        if found := next(fitting, None):
+            found.append(group)
+        else:
+            stacks[stack].append([group])
+    return [*alone, *(one for sets in stacks.values() for one in sets)]
+
+
+def users_of(state: ClusterState, keys: Iterable[Key]) -> set[str]:
+    """Return the names of the services that use the volumes."""
+    records = filter(None, (record_of(state, *key) for key in keys))
+    return {user.service for record in records for user in record.users}
 
 
 def postpone(selection: Selection, recent: Set[Key]) -> None:

@@ -18,6 +18,7 @@ from swarmpy.client.outage import outlast_outage
 from swarmpy.features.stacks.cli import followed, report
 from swarmpy.features.stacks.cli.handlers import list_stack_objects, validate_stack_name
 from swarmpy.features.stacks.cli.warning_log import WarningLog
+lazy from swarmpy.cli.commands.backup.times import snapshot_fields
 
 Release = dict[str, Any]
 _HEADERS = {
@@ -127,9 +128,10 @@ def rollback(parsed: ParsedArgs) -> int:
     if parsed.get_bool("data"):
         path = f"/swarmpy/v1/stacks/{name}/data-rollback"
         request |= {"Volumes": parsed.args[1:], "NoSnapshot": parsed.get_bool("no-snapshot")}
-    elif parsed.args[1:] or parsed.get_bool("no-snapshot"):
+        request |= snapshot_fields(parsed)
+    elif parsed.args[1:] or parsed.get_bool("no-snapshot") or parsed.has("at"):
         raise CommandError(
-            "volumes and --no-snapshot concern the stack's data: add --data, or leave them out"
+            "volumes, --at and --no-snapshot concern the stack's data: add --data, or leave them out"
         )
     try:
         reply = client.call("POST", path, request, query={"plan": "true"} if plan else None)

@@ -19,6 +19,7 @@ _FILE_FLAGS = (
 _MESSAGE = Flag("message", STRING, "Describe the release in the stack's history", short="m")
 _REVEAL = Flag("reveal", BOOL, "Show the old and new values, which may be passwords")
 _ROLLBACK_FLAGS = (
+    Flag("at", STRING, "With --data, return to a snapshot's ID, a timestamp, 23:02 or an age such as 36h"),
     Flag("data", BOOL, "Also return the volumes, or those named, to their data of that release"),
     Flag("detach", BOOL, "Exit immediately instead of waiting for the services to converge", short="d"),
     _MESSAGE,
@@ -163,6 +164,7 @@ GROUP = CommandGroup(
                 "Show what a return to release 3 with its data would change": (
                     "swarmpy stack rollback --data --plan --to 3 shop"
                 ),
+                "Return the data and the code to 23:02": "swarmpy stack rollback --data --at 23:02 shop",
             },
         ),
         Command(
