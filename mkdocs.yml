@@ -53,6 +53,7 @@ nav:
           - docs/how-to/dns-records.md
           - docs/how-to/stateful-services.md
           - docs/how-to/postgresql.md
+          - docs/how-to/wordpress.md
           - docs/how-to/replicated-volumes.md
           - docs/how-to/bind-mounts.md
           - docs/how-to/start-order.md

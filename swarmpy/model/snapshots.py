@@ -28,6 +28,8 @@ ERASED = "erased"
 """The role of a note that restic snapshots were removed on purpose, although manifests list them."""
 REPLACED = "reason=replaced"
 """The tag of a manifest of data that a command replaced. It never counts as the latest."""
+SCHEDULED = "scheduled"
+"""The tag of a scheduled snapshot's manifest, from 0.9.0 on."""
 DATA_DIRECTORY = "_data"
 """The one directory in the restic snapshot of a volume."""
 MANIFEST_FILE = "manifest.json"
@@ -279,6 +281,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     scope: SnapshotScope | None = None
     shrinks: tuple[Shrink, ...] = ()
     """Each manifest repeats them for a month, so that retention finds them in the newest one's tags."""
+    scheduled: bool = False
 
     @property
     def restic_ids(self) -> tuple[str, ...]:
@@ -301,6 +304,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
         sizes = [one.size for one in self.volumes if one.snapshot_id == self.id]
         summary = "partial" if self.errors else "complete", f"volumes={len(sizes)}", f"size={sum(sizes)}"
         scope = self.scope.tags if self.scope else ()
+        if self.scheduled:
+            scope += (SCHEDULED,)
         started = f"started={self.started_at // SECOND}"
         parts = (one.part.tag for one in self.volumes)
         shrinks = (f"shrank={one.restic_id[:SHORT_ID_LENGTH]}:{one.snapshot_id}" for one in self.shrinks)

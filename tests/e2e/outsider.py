@@ -33,13 +33,13 @@ class Outsider:
         """Return the command line that runs the swarmpy CLI on the client."""
         return self._command(*SWARMPY, *words)
 
-    def run(self, *words: str, code: int = 0, stdin: str = "") -> CommandResult:
+    def run(self, *words: str, code: int = 0, stdin: str = "", seconds: float = 60) -> CommandResult:
         done = subprocess.run(
             self._command(*words),
             input=stdin,
             capture_output=True,
             text=True,
-            timeout=60 * timeout_scale(),
+            timeout=seconds * timeout_scale(),
             check=False,
         )
         assert done.returncode == code, f"{words}: {done.stdout}{done.stderr}"

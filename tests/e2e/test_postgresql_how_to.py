@@ -1,11 +1,9 @@
 """The Compose file and every command of the PostgreSQL how-to, read from the page, with two major versions."""
 
 import os
-import re
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 import pytest
 import yaml
@@ -15,6 +13,7 @@ from swarmpy.lab.layout import CLIENT, REGISTRY
 from tests import postgres
 from tests.docker_cli import from_conda_forge
 from tests.e2e.cluster import Cluster
+from tests.e2e.how_to import blocks
 from tests.features.git.server import Project
 
 pytestmark = [
@@ -26,7 +25,6 @@ pytestmark = [
     pytest.mark.timeout(900),
 ]
 
-PAGE = (Path(__file__).parents[2] / "docs/how-to/postgresql.md").read_text()
 NEWER = "registry:5000/postgres:17"
 APPLICATION = {
     "Dockerfile": f"""FROM {postgres.IMAGE} AS client
@@ -45,10 +43,6 @@ CMD ["httpd", "-f"]
 }
 
 
-def blocks(language: str) -> list[str]:
-    return re.findall(rf"^```{language}\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
-
-
 class Shop:
     """The page's project. Only its image and the database's node differ."""
 
@@ -56,7 +50,7 @@ class Shop:
         self.cluster = cluster
         self.project = project
         self.url = url
-        self.compose = yaml.safe_load(blocks("yaml")[0])
+        self.compose = yaml.safe_load(blocks("postgresql.md", "yaml")[0])
         placement = {"constraints": ["node.hostname==${NODE}"]}
         self.compose["services"]["db"] |= {"image": postgres.IMAGE, "deploy": {"placement": placement}}
 
@@ -87,8 +81,8 @@ class Shop:
             f"({command} 2>&1 || true) | tee /dev/stderr | grep ^ssh-ed25519 >>authorized_keys; {command}"
         )
 
-    def visit(self, stack: str, path: str = "cgi-bin/page") -> str:
-        url = f"http://{self.cluster.lab.node('m1').address}/{path}"
+    def visit(self, stack: str) -> str:
+        url = f"http://{self.cluster.lab.node('m1').address}/cgi-bin/page"
         curl = ("curl", "-s", "--noproxy", "*", "-H", f"Host: {stack}.test", url)
         return self.cluster.exec_on(CLIENT, *curl).stdout.strip()
 
@@ -115,8 +109,9 @@ def shop(tmp_path):
 
 
 def test_every_recipe(shop):
-    migration, password, dump, staging, one_file, copy, switch = blocks("sh")
-    shop.sh("swarmpy exec shop_web sh -c 'echo picture >uploads/logo.png'; echo correct horse battery >key")
+    migration, password, copy, switch = blocks("postgresql.md")
+    dump, load = blocks("stateful-services.md")[0].split("\n", 1)
+    shop.sh("echo correct horse battery >key")
     shop.sh('swarmpy snapshot configure --schedule none --repo "$PWD/snapshots" --password-file key')
     shop.sh("swarmpy snapshot create")
 
@@ -131,21 +126,10 @@ def test_every_recipe(shop):
     old_login = "swarmpy exec shop_web psql postgresql://app:first-of-shop@db/app -c '' || true"
     assert "authentication failed" in shop.sh(old_login)
 
-    shop.sh("swarmpy exec shop_db pg_dump --no-owner -U app app >app.sql")
-    shop.sh("swarmpy exec shop_db psql -U app -c 'DELETE FROM orders'")
     shop.sh(dump)
+    shop.sh("swarmpy exec shop_db psql -U app -c 'DELETE FROM orders'")
+    shop.sh(load)
     assert shop.visit("shop") == "tea|1"
-    shop.sh("swarmpy snapshot create")
-
-    shop.follow("stage", "w1")
-    assert shop.visit("stage") == ""
-    assert "use --overwrite" in shop.sh("! swarmpy snapshot restore --as stage_data shop_data")
-    assert "Restored volume stage_data on w1" in shop.sh(staging)
-    assert shop.visit("stage") == "tea|1"
-
-    shop.sh("swarmpy exec shop_web rm uploads/logo.png")
-    shop.sh(one_file)
-    assert shop.visit("shop", "uploads/logo.png") == "picture"
 
     upgrade_and_revert(shop, copy, switch)
 

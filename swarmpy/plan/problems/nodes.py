@@ -10,6 +10,7 @@ from swarmpy.plan import levels
 from swarmpy.plan.nodes.liveness import FLAPPING_WINDOW
 from swarmpy.plan.nodes.status import is_flapping, is_unresponsive, planned_reboot, was_refused
 from swarmpy.plan.problem_types import MINUTE, NOTIFY_DELAY, Facts, Problem, Status
+from swarmpy.plan.volumes import recovery
 from swarmpy.state.cluster_state import ClusterState
 
 UNDECIDED_DELAY = 2 * MINUTE
@@ -85,7 +86,9 @@ def node_problems(facts: Facts) -> Iterator[Problem]:
             fix = f"check the memory, the disk and the daemon on {node.hostname}: 'systemctl status swarmpy'"
         elif node.status.state == NodeState.DOWN:
             demote = f"'swarmpy node demote {node.hostname}' and " if node.manager_address else ""
-            fix = f"start it, or remove it with {demote}'swarmpy node rm {node.hostname}'"
+            command = recovery.node_command(facts.state, node.id)
+            restore = f"restore its data on other nodes with '{command}', and then " if command else ""
+            fix = f"start it, or {restore}remove it with {demote}'swarmpy node rm {node.hostname}'"
         yield Problem(
             kind="node",
             subject=node.id,

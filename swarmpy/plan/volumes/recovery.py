@@ -1,5 +1,6 @@
 """The advice for a volume whose node is lost: the snapshot and copies that are left, newest first."""
 
+import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -9,7 +10,8 @@ from swarmpy.model.objects import Volume
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes import replicas
-from swarmpy.plan.volumes.mounts import is_local, node_name
+from swarmpy.plan.volumes.binds import pinned_sources
+from swarmpy.plan.volumes.mounts import is_local, new_volume, node_name
 from swarmpy.plan.volumes.saved import last_good, restore_command, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
@@ -26,6 +28,28 @@ class Source:
     is_exact: bool = True
     is_of_lost_node: bool = False
     """Whether it was taken after the data had come there, and so after the old copies were left."""
+
+
+def stranded(state: ClusterState, node_id: str) -> list[Volume]:
+    """Return a lost node's volumes and bind sources that replicas need, and that no failover brings back."""
+    paths = (new_volume(state, one.path, node_id) for one in pinned_sources(state) if one.node_id == node_id)
+    return [
+        one
+        for one in (*state.volumes_on(node_id), *paths)
+        if is_local(one)
+        and not state.replicated_named(one.name)
+        and any(user.slot and state.service_named(user.service) for user in one.users)
+    ]
+
+
+def node_command(state: ClusterState, node_id: str) -> str:
+    """Return the command that restores what is `stranded`, or "" if the snapshots have none of it."""
+    if state.cluster is None or state.cluster.snapshots is None or not (lost := stranded(state, node_id)):
+        return ""
+    entries = volume_entries(state)
+    if not any(last_good(state, entries, one) for one in lost):
+        return ""
+    return shlex.join(["swarmpy", "snapshot", "restore", "--from", node_name(state, node_id)])
 
 
 def sources(state: ClusterState, lost: Volume) -> list[Source]:

@@ -7,7 +7,7 @@ import re
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any, Protocol
 
 from swarmpy.sim.checkers.rows import DAY, WEEK, Contents, Ledger, Replacement, WayBack
@@ -32,6 +32,7 @@ _COMMITS: tuple[dict[str, str], ...] = ({}, {}, {"job": BAD_JOB}, {"job": BAD_JO
 """The images that are broken in a commit."""
 _ROLLBACK = re.compile(r"swarmpy stack rollback --data --to \d+(?: acme\w*)+")
 _RESTORE = re.compile(r"swarmpy snapshot restore(?: --overwrite| --(?:at|from|node) [\w:-]+)+ (acme\w+)")
+_RESTORE_NODE = re.compile(r"swarmpy snapshot restore --from \w+(?=')")
 _UNCHANGED = re.compile(r"has not changed|Nothing was changed")
 _CHECKPOINT = re.compile(r"'(swarmpy service restore \w+)' to return to the image and the data of (.*?) UTC")
 _GONE = re.compile(r"snapshot.* (erased|lost)\b", re.IGNORECASE)
@@ -139,12 +140,13 @@ class Owner:
         await self._rng.choice(self._steps)(shop)
 
     async def finish(self, count: int) -> None:
-        """Perhaps lose a worker, and follow some of the ways back that are left."""
+        """Perhaps lose a worker, follow some of the ways back that are left, and return a stack to a time."""
         workers = self._sim.with_role("worker")
         if len(workers) > 1 and self._rng.random() < 0.5:
             await self._lose(self._rng.choice(workers))
         for way in self._rng.sample(self._ways_back, min(count, len(self._ways_back))):
             await self._follow(way, may_disturb=False)
+        await self._return_to_time(self._rng.choice(self.shops))
 
     # ------------------------------------------------------------ commands
 
@@ -334,6 +336,24 @@ class Owner:
         if ways := [way for way in self._ways_back if way.stack == shop.name]:
             await self._follow(ways[-1] if self._rng.random() < 0.5 else self._rng.choice(ways))
 
+    async def _return_to_time(self, shop: Shop) -> None:
+        """Note the time after a snapshot, release a commit, return to that time, and then to the present."""
+        start = self._ledger.now
+        result = await self._run(shop.user, f"swarmpy snapshot create --stack {shop.name}", {})
+        if result.output.code:
+            return
+        await asyncio.sleep(CLOCK_ERROR)
+        at = datetime.fromtimestamp(self._ledger.now + EPOCH_NS / 1e9, UTC)
+        await asyncio.sleep(CLOCK_ERROR)
+        contents = {volume: self._ledger.between(volume, start) for volume in shop.volumes}
+        await self._release_once(shop, self._rng.choice(_COMMITS))
+        known = len(self._ways_back)
+        command = f"swarmpy stack rollback --data --at {at:%FT%TZ} {shop.name}"
+        await self._follow(WayBack(command, shop.user, shop.name, contents, start, DAY, "the manual"))
+        self.counts["times"] += 1
+        for way in self._ways_back[known:]:
+            await self._follow(way)
+
     async def _use_dashboard(self, shop: Shop) -> None:
         """Run a command of the stack's page. It promises the rows of the time at which its snapshot ran."""
         listing = await self._cluster.get(shop.user, f"/swarmpy/v1/stacks/{shop.name}/snapshots")
@@ -491,7 +511,7 @@ class Owner:
                 self._violate("own-rows", f"the deployer of another stack has run '{command}'")
 
     async def _lose(self, machine: SimMachine) -> None:
-        """Lose a worker for good, and do what `explain` says. Only rows after the last snapshot may go."""
+        """Lose a worker for good, and do what the CLI advises. Only rows after the last snapshot may go."""
         run = self._cluster.run_cli
         start = self._ledger.now
         await self._run(OWNER, "swarmpy snapshot create", {}, may_disturb=False)
@@ -505,19 +525,22 @@ class Owner:
         self.counts["lost nodes"] += 1
         promised = {volume: self._ledger.between(volume, start) for volume in homeless}
         await asyncio.sleep(NODE_DOWN_SECONDS)
+        if homeless and self._version % 2:
+            await self._restore_as_advised("swarmpy status", _RESTORE_NODE)
+            homeless.clear()
         for shop in self.shops:
             for service, names in VOLUMES.items():
                 if f"{shop.name}_{names[0]}" in homeless:
-                    await self._restore_as_advised(f"{shop.name}_{service}")
+                    await self._restore_as_advised(f"swarmpy explain {shop.name}_{service}", _RESTORE)
         await run(OWNER, f"swarmpy node rm {machine.name}")
         await self._cluster.settle()
         self._check(f"the loss of {machine.name}", promised, start, succeeded=True)
 
-    async def _restore_as_advised(self, service: str) -> None:
-        """Restore a lost node's volumes with the command that `explain` prints."""
+    async def _restore_as_advised(self, command: str, advice: re.Pattern[str]) -> None:
+        """Restore a lost node's volumes with the command that another prints."""
         run = self._cluster.run_cli
-        output = await run(OWNER, f"swarmpy explain {service}")
-        if found := _RESTORE.search(output.text):
+        output = await run(OWNER, command)
+        if found := advice.search(output.text):
             output = await run(OWNER, found[0])
         if not found or output.code:
             self._violate("way-back", f"the advice for a lost volume does not work: {output.text}")

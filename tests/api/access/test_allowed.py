@@ -99,6 +99,8 @@ ROUTES = {
         "POST /swarmpy/v1/services/{id}/run",
         # These show and take only the user's own: see test_snapshots.py.
         "GET /swarmpy/v1/restores",
+        "POST /swarmpy/v1/nodes/{id}/restore",
+        "GET /swarmpy/v1/targets/{id}/snapshot/archive",
         "GET /swarmpy/v1/snapshots",
         "POST /swarmpy/v1/snapshots",
         "GET /swarmpy/v1/snapshots/{id}",

@@ -52,6 +52,17 @@ def password(tmp_path):
         (("snapshot", "restore", "--as", "", "--overwrite", "data"), "--as is empty"),
         (("snapshot", "restore", "--as", "../data", "data"), "invalid volume name"),
         (("snapshot", "restore", "data"), "cannot run restic"),
+        (("snapshot", "restore", "--at", "", "data"), "--at is empty"),
+        (
+            ("snapshot", "restore", "--plan", "--overwrite", "data"),
+            "--plan shows the restore of a whole node",
+        ),
+        (("snapshot", "restore", "--from", "w1", "--overwrite"), "--overwrite is for one volume"),
+        (("snapshot", "ls", "--stack", ""), "--stack needs the name"),
+        (("cp", "--at", "1h", "key", "web:/data"), "from a snapshot to a local path"),
+        (("cp", "--chown", "app", "web:/data", "."), "from a local path to a task"),
+        (("cp", "--chown", "app:", "key", "web:/data"), "invalid --chown"),
+        (("stack", "restart", "shop"), "stack shop not found"),
     ],
 )
 async def test_bad_input_changes_nothing(api, run, words, said):  # noqa: F811  a fixture

@@ -2,11 +2,14 @@
 
 import asyncio
 import fcntl
+import io
 import os
 import shutil
 import signal
 import socket
+import stat
 import subprocess
+import tarfile
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -60,6 +63,27 @@ async def test_a_directory_comes_back(kind, restic, tmp_path):
             assert not any(secret in str(error.value) for secret in wrong.secrets)
     assert (tmp_path / "out/_data/file").read_bytes() == content
     assert (tmp_path / "out/_data").stat().st_mode & 0o777 == 0o700
+
+
+async def test_one_path_is_read_and_no_link_is_followed(restic, repository, tmp_path):
+    (folder := tmp_path / "volume/_data/a [b]*").mkdir(parents=True)
+    (folder / "file").write_text("text")
+    (folder / "file").chmod(0o640)
+    (folder / "link").symlink_to("/etc")
+    saved = await restic.backup(repository, str(tmp_path / "volume"), "_data", **OURS)
+    path = f"/_data/{folder.name}"
+    found = await restic.stat(repository, saved.id, f"{path}/file")
+    assert (found.mode, found.size, found.mtime) == (0o100640, 4, int((folder / "file").stat().st_mtime))
+    assert stat.S_ISDIR((await restic.stat(repository, saved.id, path)).mode)
+    assert not stat.S_IFMT((await restic.stat(repository, saved.id, f"{path}/link")).mode)
+    assert await restic.stat(repository, saved.id, f"{path}/link/passwd") is None
+    archive = b"".join([chunk async for chunk in restic.dump(repository, saved.id, path)])
+    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
+        assert [(one.name, one.linkname) for one in tar] == [
+            (f"{path[1:]}/file", ""),
+            (f"{path[1:]}/link", "/etc"),
+        ]
+    assert not restic_processes(repository)
 
 
 def wrong_credentials(kind, repository, directory):

@@ -13,6 +13,11 @@ def restart(parsed: ParsedArgs) -> int:
     """Restart services, then wait for all of them to converge. An unknown name restarts nothing."""
     client = Client(parsed.host)
     found = (client.get(f"/services/{path_segment(reference)}") for reference in parsed.args)
+    return restart_all(client, list(found), detach=parsed.get_bool("detach"), quiet=parsed.get_bool("quiet"))
+
+
+def restart_all(client: Client, found: list[dict[str, Any]], *, detach: bool, quiet: bool) -> int:
+    """Restart the services side by side, and return the exit code."""
     services = {service["Spec"]["Name"]: service for service in found}
     failures: dict[str, str] = {}
     for name, service in services.items():
@@ -21,10 +26,10 @@ def restart(parsed: ParsedArgs) -> int:
             echo(name)
         except CommandError as error:
             failures[name] = error.message
-    awaited = [] if parsed.get_bool("detach") else [name for name in services if name not in failures]
+    awaited = [] if detach else [name for name in services if name not in failures]
     for name in awaited:
         try:
-            wait_for_service(client, name, quiet=parsed.get_bool("quiet"), skip_hold=True)
+            wait_for_service(client, name, quiet=quiet, skip_hold=True)
         except CommandError as error:
             failures[name] = error.message
     for name, message in failures.items():

@@ -21,8 +21,11 @@ _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _Path = tuple[str, ...]
 
 
-def pack(source: str, name: str) -> Iterator[bytes]:
-    """Yield an archive of the file or directory `source` as `name`, without sockets. Raises OSError."""
+def pack(source: str, name: str, owner: tuple[int, int] | None = None) -> Iterator[bytes]:
+    """Yield an archive of the file or directory `source` as `name`, without sockets. Raises OSError.
+
+    `owner` is a user's and a group's ID for all its members.
+    """
     with tarfile.open(fileobj=io.BytesIO(), mode="w") as describer:  # it also recognizes hard links
         pending = [(source, name)]
         while pending:
@@ -31,6 +34,7 @@ def pack(source: str, name: str) -> Iterator[bytes]:
                 continue
             member = describer.gettarinfo(path, member_name)
             member.uname = member.gname = ""
+            member.uid, member.gid = owner or (member.uid, member.gid)
             yield member.tobuf(tarfile.PAX_FORMAT)
             if member.isreg():
                 yield from _content(path, member.size)

@@ -5,22 +5,28 @@ import io
 import json
 import os
 import posixpath
+import re
 import sys
+import tarfile
 from collections.abc import Iterator
+from contextlib import suppress
 from http.client import HTTPException, HTTPResponse
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
 from swarmpy.cli.commands.task_access import archive
-from swarmpy.cli.commands.task_access.connection import CHUNK_BYTES, container_path, request
+from swarmpy.cli.commands.task_access.connection import CHUNK_BYTES, container_path, request, target_path
 from swarmpy.cli.commands.volumes.progress import Progress
 from swarmpy.cli.format.human import format_bytes
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
+lazy from swarmpy.cli.commands.backup.times import snapshot_query
 
 _GO_DIRECTORY, _GO_SYMLINK = 1 << 31, 1 << 27
 """Bits of Go's FileMode, in which the Engine describes a path."""
+_MAX_ID = (1 << 32) - 2
+_MAX_ACCOUNTS_BYTES = 16 << 20
 
 
 class _Stat(NamedTuple):
@@ -47,15 +53,35 @@ def run(parsed: ParsedArgs) -> int:
         )
     if not source or not destination:
         raise CommandError("a path is empty: name a file or a directory")
+    _check_flags(parsed, is_download=bool(source_task))
     client = Client(parsed.host)
     with Progress(quiet=parsed.get_bool("quiet") or not sys.stderr.isatty()) as progress:
-        copy = _Copy(client, container_path(client, source_task or target_task), parsed, progress)
-        if source_task:
+        if parsed.has("at"):
+            copy = _Copy(client, f"{target_path(source_task)}/snapshot", parsed, progress)
+            copy.download_past(source, destination, snapshot_query(parsed))
+        elif source_task:
+            copy = _Copy(client, container_path(client, source_task), parsed, progress)
             copy.download(source, destination)
         else:
-            copy.upload(source, destination)
+            copy = _Copy(client, container_path(client, target_task), parsed, progress)
+            copy.upload(source, destination, parsed.get_str("chown"))
         progress.say(f"Copied {format_bytes(copy.size)} to {parsed.args[1]}")
     return 0
+
+
+def _check_flags(parsed: ParsedArgs, *, is_download: bool) -> None:
+    has_archive = "-" in parsed.args
+    if parsed.has("at") and (has_archive or not is_download or parsed.get_bool("follow-link")):
+        raise CommandError("--at copies from a snapshot to a local path, and cannot be combined with -L")
+    if parsed.has("chown") and (has_archive or is_download or parsed.get_bool("archive")):
+        raise CommandError("--chown copies from a local path to a task, and cannot be combined with -a")
+    if parsed.has("chown") and not re.fullmatch(r"[^:]+(:[^:]+)?", parsed.get_str("chown")):
+        raise CommandError("invalid --chown: use USER or USER:GROUP, such as www-data or 33:33")
+
+
+def _number(text: str) -> int | None:
+    """Parse the ID of a user or a group."""
+    return int(text) if re.fullmatch(r"[0-9]{1,10}", text) and int(text) <= _MAX_ID else None
 
 
 def _base_name(source: str) -> str:
@@ -111,6 +137,7 @@ class _Copy:
         self._progress = progress
         self._follow_link = parsed.get_bool("follow-link")
         self._owners = parsed.get_bool("archive")
+        self._quiet = parsed.get_bool("quiet")
         self.size = 0
 
     def download(self, source: str, destination: str) -> None:
@@ -128,13 +155,25 @@ class _Copy:
                 sys.stdout.buffer.writelines(chunks)
                 return
             target = _local_target(destination, name, source_is_dir=found.is_dir)
-            file = io.BufferedReader(_ChunkReader(chunks))
-            strip = 1 if _base_name(source) else 0
-            archive.extract(file, target, strip=strip, owners=self._owners, warn=warn)
-            for _ in chunks:  # only the end of the response proves that the archive was complete
-                continue
+            self._extract(chunks, target, strip=1 if _base_name(source) else 0)
 
-    def upload(self, source: str, destination: str) -> None:
+    def download_past(self, source: str, destination: str, query: dict[str, str]) -> None:
+        with request(self._client, "GET", self._url(source, **query)) as response:
+            headers = response.headers
+            size = int(headers["X-Swarmpy-Size"]) if headers["X-Swarmpy-Size"] else None
+            target = _local_target(destination, _base_name(source), source_is_dir=size is None)
+            if not self._quiet:
+                warn(f"Reading snapshot {headers['X-Swarmpy-Snapshot']} of {headers['X-Swarmpy-Taken-At']}")
+            chunks = self._counted(_read(response), source, size)
+            self._extract(chunks, target, strip=int(headers["X-Swarmpy-Depth"]))
+
+    def _extract(self, chunks: Iterator[bytes], target: str, *, strip: int) -> None:
+        file = io.BufferedReader(_ChunkReader(chunks))
+        archive.extract(file, target, strip=strip, owners=self._owners, warn=warn)
+        for _ in chunks:  # only the end of the response proves that the archive was complete
+            continue
+
+    def upload(self, source: str, destination: str, owner: str) -> None:
         if source == "-" and sys.stdin.isatty():
             raise CommandError("cannot read an archive from a terminal: redirect stdin, or name a path")
         directory, found = self._resolve(destination)
@@ -150,13 +189,42 @@ class _Copy:
             is_dir = os.path.isdir(path) and not os.path.islink(path)
             if not _goes_inside(destination, source_is_dir=is_dir, is_dir=found.is_dir if found else None):
                 directory, name = posixpath.split(posixpath.normpath(posixpath.join("/", directory)))
-            chunks = archive.pack(path, name or ".")
+            chunks = archive.pack(path, name or ".", self._ids(owner) if owner else None)
             total = None if is_dir else size
         url = self._url(
             directory, noOverwriteDirNonDir="true", **({"copyUIDGID": "true"} if self._owners else {})
         )
         with request(self._client, "PUT", url, self._counted(chunks, source, total)):
             return
+
+    def _ids(self, owner: str) -> tuple[int, int]:
+        """Look up USER[:GROUP] in the container. The default is the user's group, or that with its number."""
+        user, _, group = owner.partition(":")
+        uid = gid = _number(user)
+        if uid is None or gid is None:
+            uid, gid = self._account("/etc/passwd", user, 2)
+        if group:
+            gid = _number(group)
+        if gid is None:
+            (gid,) = self._account("/etc/group", group, 1)
+        return uid, gid
+
+    def _account(self, database: str, name: str, count: int) -> list[int]:
+        """Return the first `count` IDs in the line of a user or a group."""
+        path, found = self._resolve(database)
+        text = ""
+        if found is not None and not found.is_dir and found.size <= _MAX_ACCOUNTS_BYTES:
+            with request(self._client, "GET", self._url(path)) as response, suppress(tarfile.TarError):
+                file = io.BufferedReader(_ChunkReader(_read(response)))
+                with tarfile.open(fileobj=file, mode="r|") as tar:
+                    member = tar.next()
+                    content = tar.extractfile(member) if member else None
+                    text = content.read(_MAX_ACCOUNTS_BYTES).decode(errors="replace") if content else ""
+        for fields in (line.split(":") for line in text.splitlines()):
+            ids = [one for one in map(_number, fields[2 : 2 + count]) if one is not None]
+            if fields[0] == name and len(ids) == count:
+                return ids
+        raise CommandError(f"the task's {database} has no {name}: check the name, or use a number")
 
     def _resolve(self, path: str) -> tuple[str, _Stat | None]:
         """Follow a symbolic link in the container, and describe the result; None if it does not exist."""

@@ -40,11 +40,14 @@ GROUP = CommandGroup(
                     "From a task, keep the files' owners; to a task, give the files to its user",
                     short="a",
                 ),
+                Flag("at", STRING, "Read from a snapshot: its ID, a timestamp, 23:02 or an age such as 36h"),
+                Flag("chown", STRING, "To a task, give the files to USER[:GROUP], by name or number"),
                 Flag("follow-link", BOOL, "If SRC is a symbolic link, copy its target", short="L"),
                 Flag("quiet", BOOL, "Suppress progress output", short="q"),
             ),
             examples={
                 "Copy a directory from the second replica of web": "swarmpy cp web.2:/var/log/nginx ./logs",
+                "Get a file back as it was yesterday": "swarmpy cp --at 24h web:/data/logo.png .",
             },
         ),
         Command(

@@ -1,4 +1,4 @@
-"""Reads the manifests from which plan/moments.py chooses."""
+"""Reads the manifests from which `moments.choose` picks a stack's data."""
 
 from swarmpy.features.snapshots.api.volume_restores import find_own_manifest, restic_errors
 from swarmpy.features.snapshots.plan import moments

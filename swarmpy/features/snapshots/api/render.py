@@ -9,7 +9,7 @@ from swarmpy.features.snapshots.plan import retention, schedule, status, ways_ba
 from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings
 from swarmpy.model.restic import DEFAULT_VERIFY_WEEKS
-from swarmpy.model.snapshots import MANIFEST, ResticSnapshot, erased_ids
+from swarmpy.model.snapshots import MANIFEST, SCHEDULED, ResticSnapshot, erased_ids
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.access.snapshots import HIDDEN_CAUSE
 from swarmpy.plan.volumes.saved import Key, volume_entries
@@ -114,7 +114,11 @@ def listing(
             items[key] |= {"stored": None, "size": None}
     if not stack:
         return list(items.values())
-    commands = ways_back.StackWays(state, stack, access, erased_ids(found or ()) | gone).of(ordered, stored)
+    ways = ways_back.StackWays(state, stack, access, erased_ids(found or ()) | gone)
+    commands = ways.of(ordered, stored)
+    for key in (key for key in items.keys() & stored.keys() if stored[key].parts):
+        sizes = [part.size for part in ways.parts(key, stored[key])]
+        items[key] |= {"stored": len(sizes), "size": sum(sizes)}
     return [item | {"commands": commands[key]} for key, item in items.items() if key in commands]
 
 
@@ -130,6 +134,7 @@ def _from_tags(key: str, manifest: ResticSnapshot) -> Snapshot:
         stored=number("volumes"),
         size=number("size"),
         scope=manifest.scope,
+        scheduled=SCHEDULED in manifest.tags,
     )
 
 

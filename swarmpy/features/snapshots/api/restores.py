@@ -1,4 +1,4 @@
-"""Restores from snapshots: of one volume in a running cluster, or of a whole cluster on a new machine."""
+"""Restores from snapshots: of volumes in a running cluster, or of a whole cluster on a new machine."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from swarmpy.api import lookup, render
 from swarmpy.api import request as body
-from swarmpy.api.audit import audit
+from swarmpy.api.audit import audit, skip_default_line
 from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources import backup
-from swarmpy.api.resources.volumes import EVENTS, Output, check_name, natural_number
+from swarmpy.api.resources.volumes import EVENTS, TAR, Output, check_name, natural_number
 from swarmpy.api.router import Route, Target
 from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.moves import Emit
@@ -48,6 +48,11 @@ from swarmpy.plan.volumes.restores import is_restoring, restore_of
 from swarmpy.plan.volumes.saved import short_time
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.snapshots.api.choice import Chooser
+lazy from swarmpy.features.snapshots.api.files import send_path
+lazy from swarmpy.features.snapshots.api.lost_node import NodeRestore
+lazy from swarmpy.features.snapshots.api.moments import Finder
+lazy from swarmpy.features.snapshots.plan import files
+lazy from swarmpy.features.snapshots.plan.owners import Access
 lazy from swarmpy.features.snapshots.streams.cluster import load_images, load_state
 
 
@@ -85,6 +90,20 @@ class RestoresApi:
                 DEPLOY,
                 Target.VOLUME,
                 audit="volume restore cancelled",
+            ),
+            Route(
+                "POST",
+                "/swarmpy/v1/nodes/{id}/restore",
+                self.restore_node,
+                DEPLOY,
+                audit="node restore started",
+            ),
+            Route(
+                "GET",
+                "/swarmpy/v1/targets/{id}/snapshot/archive",
+                self.read_path,
+                DEPLOY,
+                audit="snapshot path read",
             ),
             Route(
                 "POST",
@@ -153,6 +172,40 @@ class RestoresApi:
             await run_request(control, commands, output.emit)
         return output.response
 
+    async def restore_node(self, request: web.Request) -> web.StreamResponse:
+        """Restore a lost node's data that services wait for, unless ?plan=true, and stream the progress."""
+        node = request.match_info["id"]
+        output = Output(request, EVENTS)
+        async with output.reporting():
+            control = self._context.unfiltered_control()
+            state = await control.read_state()
+            target = lookup.node(state, request.query["node"]).id if request.query.get("node") else ""
+            finder = Finder(self._restic(), state, _time(request), _span(request))
+            restore = NodeRestore(state, Access(state, restricted_user()), finder, output.emit)
+            volumes = await restore.plan(node, target, self._context.new_id())
+            if body.strict_flag(request, "plan") or not volumes:
+                skip_default_line()
+            else:
+                await audit(request, node=node, volumes=",".join(volumes))
+                await restore.run(control)
+            await restore.check()
+        return output.response
+
+    async def read_path(self, request: web.Request) -> web.StreamResponse:
+        """Send a tar archive of what a task had at ?path= in the latest snapshot up to ?at=."""
+        reference, path = request.match_info["id"], request.query.get("path", "")
+        output = Output(request, TAR)
+        async with output.reporting():
+            task = files.task_of(await self._context.control().read_state(), reference)
+            state = await self._context.unfiltered_control().read_state()
+            access = Access(state, restricted_user())
+            place = files.locate(state, access, task, path)
+            manifest = await Finder(self._restic(), state, _time(request), _span(request)).latest()
+            entry = files.entry_of(state, access, place, manifest)
+            await audit(request, service=task.service_name, path=path, snapshot=entry.snapshot_id)
+            await send_path(self._restic(), state, entry, place, output)
+        return output.response
+
     async def cancel(self, request: web.Request) -> web.Response:
         """Cancel a volume's restores, or that of the copy from the node ?from=."""
         name = request.match_info["id"]
@@ -169,7 +222,7 @@ class RestoresApi:
         dry_run = body.strict_flag(request, "dry_run")
         output = Output(request, EVENTS)
         at = _time(request)
-        span = natural_number(request, "span", "a number of seconds") or 1
+        span = _span(request)
         given = parse_repository(await body.read_required_object(request))
         # Built-in snapshots come from a worker that has survived, and so may others.
         grace = backup.grace_period(request, default=DEFAULT_GRACE if given.is_built_in else 0)
@@ -258,13 +311,17 @@ def _wanted(request: web.Request) -> Wanted:
     return Wanted(
         name=request.match_info["id"],
         at=_time(request),
-        span=natural_number(request, "span", "a number of seconds") or 1,
+        span=_span(request),
         source=request.query.get("from", ""),
         cluster=request.query.get("cluster", ""),
         new_name=request.query.get("as", ""),
         node=request.query.get("node", ""),
         overwrite=body.strict_flag(request, "overwrite"),
     )
+
+
+def _span(request: web.Request) -> int:
+    return natural_number(request, "span", "a number of seconds") or 1
 
 
 def _time(request: web.Request) -> int | str | None:

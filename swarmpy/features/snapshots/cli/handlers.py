@@ -7,7 +7,7 @@ from swarmpy.cli.commands.volumes.handlers import describe_exclusion, volume_pat
 from swarmpy.cli.format.human import escape_control, format_bytes, parse_timestamp, short_id, truncate
 from swarmpy.cli.format.output import align_columns, echo, echo_lines, print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import Client
+from swarmpy.client.api import Client, path_segment
 from swarmpy.client.outage import outlast_outage
 from swarmpy.features.snapshots.cli.configure import TIMEOUT
 
@@ -17,6 +17,15 @@ _HEADERS = {
     "ID": "ID",
     "Time": "TIME",
     "Type": "TYPE",
+    "Status": "STATUS",
+    "Volumes": "VOLUMES",
+    "Size": "SIZE",
+    "Error": "ERROR",
+}
+_STACK_HEADERS = {
+    "ID": "ID",
+    "Time": "TIME",
+    "Reason": "REASON",
     "Status": "STATUS",
     "Volumes": "VOLUMES",
     "Size": "SIZE",
@@ -131,6 +140,18 @@ def _describe(scope: dict[str, Any]) -> str:
     return f"{'stack' if scope['reason'] == 'request' else scope['reason']} {subject}"
 
 
+def _reason(item: dict[str, Any]) -> str:
+    scope = item["scope"]
+    if scope is None:
+        return "scheduled" if item["scheduled"] else "of the whole cluster"
+    if scope["release"]:
+        kind = "release" if scope["reason"] == "release" else "the rollback in release"
+        return f"before {kind} {scope['release']}"
+    volumes = ", ".join(scope["volumes"])
+    texts = {"request": "requested", "release": "before a release"}
+    return escape_control(texts.get(scope["reason"], f"before {volumes} was {scope['reason']}"))
+
+
 def _row(item: dict[str, Any], *, full: bool) -> dict[str, str]:
     error = "; ".join(item["errors"]) or item["retention_error"]
     is_counted = item["restic_id"] and item["stored"] is not None
@@ -163,7 +184,11 @@ def _saved_row(volume: dict[str, Any]) -> dict[str, str]:
 
 def ls(parsed: ParsedArgs) -> int:
     """List snapshots. It is an error if the repository cannot be read."""
-    reply = Client(parsed.host, timeout=TIMEOUT).get(SNAPSHOTS)
+    stack = parsed.get_str("stack")
+    if parsed.has("stack") and (not stack or parsed.get_bool("volumes")):
+        raise CommandError("--stack needs the name of a stack, and cannot be combined with --volumes")
+    path = f"/swarmpy/v1/stacks/{path_segment(stack)}/snapshots" if stack else SNAPSHOTS
+    reply = Client(parsed.host, timeout=TIMEOUT).get(path)
     format_ = parsed.get_str("format")
     items = reply["snapshots"]
     quiet = parsed.get_bool("quiet")
@@ -175,12 +200,20 @@ def ls(parsed: ParsedArgs) -> int:
     else:
         rows = [_row(item, full=quiet or bool(format_)) for item in items]
         headers = _HEADERS
+        if stack:
+            rows = [row | {"Reason": _reason(item)} for row, item in zip(rows, items, strict=True)]
+            headers = _STACK_HEADERS
     on_request = {"ResticID": "RESTIC ID"} | (
         {"Directory": "DIRECTORY"} if parsed.get_bool("volumes") else {}
     )
     print_list(rows, headers | on_request, tuple(headers), format_=format_, quiet=quiet)
     if not (quiet or format_) and any(item["restic_id"] for item in items):
-        warn("To return a volume to a snapshot: swarmpy snapshot restore --overwrite --at ID VOLUME")
+        if stack:
+            warn(f"To return the stack to a snapshot: swarmpy stack rollback --data --at ID {stack}")
+        else:
+            warn("To return a volume to a snapshot: swarmpy snapshot restore --overwrite --at ID VOLUME")
+    if stack and not reply["snapshots"]:
+        warn(escape_control(f"No snapshot has data of a stack {stack}: see 'swarmpy stack ls'"))
     if not reply["settings"]:
         warn("Warning: snapshots are turned off: see 'swarmpy snapshot configure'")
     elif reply["settings"]["suspended"]:

@@ -14,7 +14,7 @@ from swarmpy.cli.commands.volumes.progress import Progress
 from swarmpy.cli.format.human import escape_control, format_bytes, time_ago
 from swarmpy.cli.format.output import echo, echo_lines, print_list
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import Client
+from swarmpy.client.api import Client, path_segment
 from swarmpy.client.outage import outlast_outage
 from swarmpy.features.snapshots.cli.repository import read_repository
 
@@ -22,6 +22,7 @@ RESTORES = "/swarmpy/v1/restores"
 POLL_INTERVAL = 0.5
 _HEADERS = {"Name": "VOLUME", "From": "FROM", "Taken": "TAKEN", "Size": "SIZE", "Status": "STATUS"}
 _NO_RESULT = "the daemon ended the restore without a result: check `swarmpy snapshot restore --list`"
+_CONTINUES = "The restore continues: see `swarmpy snapshot restore --list`, or use --cancel."
 
 Json = dict[str, Any]
 
@@ -45,10 +46,17 @@ def _events(
 
 
 def restore_volume(parsed: ParsedArgs) -> int:
-    """Restore a volume from a snapshot, or cancel or list the restores."""
+    """Restore a volume or a lost node's volumes from a snapshot, or cancel or list the restores."""
     client = Client(parsed.host)
+    for flag in ("as", "from", "node"):
+        if parsed.has(flag) and not parsed.get_str(flag):
+            raise CommandError(f"--{flag} is empty: give it a name, or leave it out")
+    if parsed.has("from") and not parsed.args and not parsed.get_bool("list"):
+        return _restore_node(client, parsed)
     if parsed.get_bool("list") == bool(parsed.args):
-        raise CommandError("name one volume, or use --list without one")
+        raise CommandError("name one volume, or use --from NODE or --list without one")
+    if parsed.get_bool("plan"):
+        raise CommandError("--plan shows the restore of a whole node: use it with --from NODE and no volume")
     mode, allowed = ("cancel", ("from",)) if parsed.args else ("list", ())
     if parsed.get_bool(mode):
         for flag in ("at", "as", "cancel", "cluster", "from", "no-snapshot", "node", "overwrite"):
@@ -57,9 +65,6 @@ def restore_volume(parsed: ParsedArgs) -> int:
     if not parsed.args:
         _print_restores(client.get(RESTORES)["restores"])
         return 0
-    for flag in ("as", "from", "node"):
-        if parsed.has(flag) and not parsed.get_str(flag):
-            raise CommandError(f"--{flag} is empty: give it a name, or leave it out")
     path = f"{volume_path(parsed.args[0])}/restore"
     query = {"from": parsed.get_str("from")}
     if parsed.get_bool("cancel"):
@@ -71,10 +76,40 @@ def restore_volume(parsed: ParsedArgs) -> int:
         try:
             list(_events(client, path, query, progress))
         except KeyboardInterrupt:
-            progress.say("The restore continues: see `swarmpy snapshot restore --list`, or use --cancel.")
+            progress.say(_CONTINUES)
             raise
     echo(query["as"] or parsed.args[0])
     return 0
+
+
+def _restore_node(client: Client, parsed: ParsedArgs) -> int:
+    for flag in ("as", "cancel", "cluster", "no-snapshot", "overwrite"):
+        if parsed.has(flag):
+            raise CommandError(f"--{flag} is for one volume: name it, or leave the flag out")
+    is_plan = parsed.get_bool("plan")
+    path = f"/swarmpy/v1/nodes/{path_segment(parsed.get_str('from'))}/restore"
+    query = snapshot_query(parsed) | {"node": parsed.get_str("node"), "plan": str(int(is_plan))}
+    with Progress(quiet=parsed.get_bool("quiet")) as progress:
+        try:
+            for event in _events(client, path, query, progress):
+                if "plan" in event:
+                    echo_lines(map(escape_control, _describe_plan(event["plan"])))
+        except KeyboardInterrupt:
+            if not is_plan:
+                progress.say(_CONTINUES)
+            raise
+    echo("Nothing was restored." if is_plan else f"The data of node {parsed.get_str('from')} is restored.")
+    return 0
+
+
+def _describe_plan(plan: Json) -> Iterator[str]:
+    yield f"{plan['name']}:"
+    for volume in plan["volumes"]:
+        yield (
+            f"  + volume {volume['name']} on {volume['to']}: {format_bytes(volume['size'])} as of "
+            f"{volume['taken_at'][:19]}Z ({time_ago(volume['taken_at'])}), snapshot {volume['snapshot']}"
+        )
+    yield from (f"  Note: {note}" for note in plan["notes"])
 
 
 def _status(restore: Json) -> str:

@@ -92,6 +92,7 @@ GROUP = CommandGroup(
             flags=(
                 FORMAT,
                 Flag("quiet", BOOL, "Only display the IDs of complete snapshots", short="q"),
+                Flag("stack", STRING, "List only the snapshots of this stack, with the reason for each"),
                 Flag(
                     "volumes",
                     BOOL,
@@ -112,7 +113,7 @@ GROUP = CommandGroup(
         ),
         Command(
             "restore",
-            "Restore a volume or bind mount from a snapshot, also one whose node is lost",
+            "Restore a volume or bind mount from a snapshot, or all that were on a lost node",
             "swarmpy.features.snapshots.cli.restore:restore_volume",
             args="[VOLUME]",
             count=(0, 1),
@@ -121,20 +122,23 @@ GROUP = CommandGroup(
                 *SNAPSHOT_CHOICE,
                 Flag("as", STRING, "Restore into the volume with this name, which is created if necessary"),
                 Flag("cancel", BOOL, "Cancel the volume's restore, instead of starting one"),
-                Flag("from", STRING, "Node that had the volume, if the name existed on several"),
+                Flag(
+                    "from",
+                    STRING,
+                    "Node that had the volume; without a volume, restore all that this lost node had",
+                ),
                 Flag("list", BOOL, "List the restores that are running or waiting"),
                 NO_SNAPSHOT,
                 Flag("node", STRING, "Target node (default: the volume's node, or one that suits its tasks)"),
                 Flag("overwrite", BOOL, "Replace data that the volume has, and restart its tasks"),
+                Flag("plan", BOOL, "With --from and no volume, show what would be restored, and where"),
                 Flag("quiet", BOOL, "Suppress progress output", short="q"),
             ),
             examples={
                 "Restore yesterday's data as a second volume": (
                     "swarmpy snapshot restore --at 24h --as shop_data_yesterday shop_data"
                 ),
-                "Replace a volume's data with its latest snapshot": (
-                    "swarmpy snapshot restore --overwrite shop_data"
-                ),
+                "Bring back everything that was on the lost node w2": "swarmpy snapshot restore --from w2",
             },
         ),
         Command(

@@ -23,7 +23,7 @@ from swarmpy.streams.calls import OpenStream, open_call
 from swarmpy.streams.volume_copy import expect
 
 
-async def _storage(gateway: Gateway, state: ClusterState, restore: VolumeRestore) -> Repository:
+async def storage_of(gateway: Gateway, state: ClusterState, restore: VolumeRestore) -> Repository:
     """Return the repository with the snapshot: the one in use, or the built-in one that it has replaced."""
     if not (found := repositories(state)):
         raise FailedPrecondition(NOT_CONFIGURED)
@@ -45,7 +45,7 @@ async def readable(
     storage itself, unless the gateway must hide damaged files from its restic.
     """
     settings = settings_of(state)
-    storage = await _storage(gateway, state, restore)
+    storage = await storage_of(gateway, state, restore)
     damaged = frozenset[str]()
     if restore.directory:
         with suppress(ResticError):  # restic may succeed all the same, and otherwise says what is wrong

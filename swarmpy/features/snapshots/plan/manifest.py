@@ -86,6 +86,7 @@ def conclude(
         volumes=tuple(entry for _, entry in sorted(entries.items())),
         errors=tuple(messages),
         scope=run.scope,
+        scheduled=run.scheduled,
         shrinks=shrinks(now, state, previous, fresh),
     )
     keys = sorted(entries.keys() | errors.keys() | results.selection.excluded)

@@ -29,7 +29,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def _admit_request(now: int, state: ClusterState, command: RestoreVolumes) -> Admitted:
-    return _request(now, state, command), Result()
+    return request(now, state, command), Result()
 
 
 def _admit_cancel(_now: int, state: ClusterState, command: CancelRestore) -> Admitted:
@@ -47,7 +47,7 @@ def _admit_report(now: int, state: ClusterState, command: ReportRestore) -> Admi
     return complete(now, state, command), Result()
 
 
-def _request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Change]:
+def request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Change]:
     """Check and queue a user's restore of volumes.
 
     A request replaces the restore that a cluster's restore began, since the user has made a choice.

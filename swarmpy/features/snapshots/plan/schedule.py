@@ -130,8 +130,9 @@ def rests(entries: Iterable[VolumeSnapshot]) -> dict[Key, int]:
 
 def stack_using(state: ClusterState, key: Key) -> str:
     """Return a stack whose services use the volume, or ""."""
-    record = record_of(state, *key)
-    services = (state.service_named(user.service) for user in (record.users if record else ()))
+    if (record := record_of(state, *key)) is None:
+        return ""
+    services = (state.service_named(user.service) for user in record.users)
     return max(map(stack_of, filter(None, services)), default="")
 
 

@@ -6,7 +6,7 @@ from swarmpy.features.snapshots.plan.exclusion import excluded_names
 from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model.objects import Release, Snapshot, VolumeSnapshot
-from swarmpy.model.snapshots import ResticSnapshot, stored_name
+from swarmpy.model.snapshots import Part, ResticSnapshot, stored_name
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.releases import coverage, data, history
 from swarmpy.plan.volumes.saved import Key, data_of, last_good, restore_command
@@ -92,11 +92,16 @@ class StackWays:
             if "complete" in manifest.tags and self._erased.isdisjoint(manifest.values("uses")):
                 yield from ((key, self._access.allows_unrecorded(key[0], run.started_at)) for key in due)
             return
+        for part in self.parts(run.id, manifest):
+            yield (self._names[part.name], part.node_id), self._access.allows_part(part)
+
+    def parts(self, run_id: str, manifest: ResticSnapshot) -> Iterator[Part]:
+        """Yield what the run itself stored of the stack's volumes, unless that was erased."""
         for part in manifest.parts:
             key = self._names.get(part.name, ""), part.node_id
             is_own = key in self._keys or (key[0] and part.in_use)
-            if is_own and run.id.startswith(part.snapshot_id) and part.restic_id not in self._erased:
-                yield key, self._access.allows_part(part)
+            if is_own and run_id.startswith(part.snapshot_id) and part.restic_id not in self._erased:
+                yield part
 
     def _rollback(self, run: Snapshot, stored: set[Key], due: list[Key]) -> str:
         """Data from just before a release goes back together with the code that ran on it, if all can."""

@@ -40,6 +40,18 @@ class Saved:
     added: int
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredFile:
+    """A path in a snapshot. `mode` has the permissions, and the type of a directory or a regular file."""
+
+    mode: int
+    uid: int
+    gid: int
+    size: int
+    mtime: int
+    """In seconds."""
+
+
 class Restic(Protocol):
     """Runs restic. All methods raise `ResticError`.
 
@@ -103,8 +115,14 @@ class Restic(Protocol):
         `background` is for bulk data, which is stored at low priority, as volumes are.
         """
 
+    async def stat(self, repository: Repository, snapshot: str, path: str) -> StoredFile | None:
+        """Describe an absolute path, or return None if the snapshot lacks it. No link is followed."""
+
     def dump(self, repository: Repository, snapshot: str, path: str) -> AsyncGenerator[bytes]:
-        """Yield a file of a snapshot. An error can follow the last chunk."""
+        """Yield a file of a snapshot, or a tar archive of what is below a directory.
+
+        An error can follow the last chunk.
+        """
 
     async def restore(self, repository: Repository, snapshot: str, target: str) -> None:
         """Write a volume's files into the directory `target`, as they were and in no more space."""

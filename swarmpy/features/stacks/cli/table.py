@@ -140,6 +140,15 @@ GROUP = CommandGroup(
             completes="stack",
         ),
         Command(
+            "restart",
+            "Restart a stack's services in their order of dependency, without running its jobs",
+            "swarmpy.features.stacks.cli.restart:restart",
+            args="STACK",
+            count=(1, 1),
+            flags=(QUIET,),
+            completes="stack",
+        ),
+        Command(
             "rm",
             "Remove one or more stacks; volumes are kept",
             "swarmpy.features.stacks.cli.handlers:remove",
@@ -161,10 +170,9 @@ GROUP = CommandGroup(
                 "Return to the last successful release that differs from the current one": (
                     "swarmpy stack rollback shop"
                 ),
-                "Show what a return to release 3 with its data would change": (
-                    "swarmpy stack rollback --data --plan --to 3 shop"
+                "Show what a return to the data and the code of 23:02 would change": (
+                    "swarmpy stack rollback --data --plan --at 23:02 shop"
                 ),
-                "Return the data and the code to 23:02": "swarmpy stack rollback --data --at 23:02 shop",
             },
         ),
         Command(

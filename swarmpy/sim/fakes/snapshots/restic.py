@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import hashlib
+import stat
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
@@ -10,7 +11,7 @@ from itertools import count
 from typing import Any
 
 from swarmpy.features.snapshots.port.live_volumes import CopyLocks, Writer
-from swarmpy.features.snapshots.port.restic import ResticError, Saved
+from swarmpy.features.snapshots.port.restic import ResticError, Saved, StoredFile
 from swarmpy.features.snapshots.port.store import Control
 from swarmpy.features.snapshots.streams.store import NodeStore
 from swarmpy.model.objects import Repository
@@ -103,6 +104,12 @@ class SimRestic:
                 names = await session.list("", "snapshots/")
             return [item for key, item in self.on_nodes.items() if f"snapshots/{key}" in names]
         return [item for item in self.stored.values() if not item.directory]
+
+    async def stat(self, _repository: Repository, snapshot: str, _path: str) -> StoredFile | None:
+        """A simulated snapshot is one file, whatever the path."""
+        if snapshot not in self.files:
+            return None
+        return StoredFile(mode=stat.S_IFREG | 0o644, uid=0, gid=0, size=len(self.files[snapshot]), mtime=0)
 
     async def dump(self, _repository: Repository, snapshot: str, _path: str) -> AsyncGenerator[bytes]:
         """See `Restic.dump`."""

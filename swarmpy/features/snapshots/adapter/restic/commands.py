@@ -5,6 +5,7 @@ import os
 import re
 import secrets
 import shutil
+import stat
 import subprocess
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import ExitStack, aclosing, asynccontextmanager, suppress
@@ -28,7 +29,7 @@ from swarmpy.features.snapshots.adapter.restic.process import (
 from swarmpy.features.snapshots.adapter.restic.relay import Clients
 from swarmpy.features.snapshots.adapter.scripts import run_script, script
 from swarmpy.features.snapshots.port.gateway import Gateway
-from swarmpy.features.snapshots.port.restic import IncompleteListingError, ResticError, Saved
+from swarmpy.features.snapshots.port.restic import IncompleteListingError, ResticError, Saved, StoredFile
 from swarmpy.features.snapshots.port.store import Control
 from swarmpy.features.snapshots.streams.store import NodeStore
 from swarmpy.model import decoding
@@ -61,6 +62,18 @@ class _Listed(msgspec.Struct):
     time: datetime
     hostname: str = ""
     tags: list[str] | None = None
+
+
+class _Node(msgspec.Struct):
+    """A line of `restic ls`. The first describes the snapshot, and has no `path`."""
+
+    path: str = ""
+    type: str = ""
+    mode: int = 0
+    uid: int = 0
+    gid: int = 0
+    size: int = 0
+    mtime: datetime | None = None
 
 
 class _Config(msgspec.Struct):
@@ -285,6 +298,21 @@ class ResticCommands:
                     await asyncio.gather(result, writing, return_exceptions=True)
 
         return await self._when_unlocked(repository, attempt)
+
+    async def stat(self, repository: Repository, snapshot: str, path: str) -> StoredFile | None:
+        """Describe a path. restic lists it before what is in it, which is not awaited."""
+        async with self._run(repository, ("ls", "--no-lock", "--json", "--", snapshot, path)) as restic:
+            while line := await read_line(restic.stdout):
+                with suppress(msgspec.MsgspecError):
+                    node = decoding.from_json(line, _Node)
+                    if node.path == path:
+                        mode = {"dir": stat.S_IFDIR, "file": stat.S_IFREG}.get(
+                            node.type, 0
+                        ) | node.mode & 0o777
+                        mtime = int(node.mtime.timestamp()) if node.mtime else 0
+                        return StoredFile(mode=mode, uid=node.uid, gid=node.gid, size=node.size, mtime=mtime)
+            await restic.finish()
+        return None
 
     async def dump(self, repository: Repository, snapshot: str, path: str) -> AsyncGenerator[bytes]:
         """Yield a file of a snapshot."""

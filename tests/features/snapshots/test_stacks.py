@@ -1,0 +1,200 @@
+"""Snapshots of a stack: taken together, read by a task's paths, and restored after a node's loss."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.api.lost_node import NodeRestore
+from swarmpy.features.snapshots.api.moments import Finder
+from swarmpy.features.snapshots.plan import files, schedule, selection
+from swarmpy.features.snapshots.plan.owners import Access
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
+from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.labels.snapshots import COMMAND_LABEL
+from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings, User, VolumeSnapshot
+from swarmpy.model.snapshots import Manifest, SavedVolume
+from swarmpy.plan.problem_types import HOUR
+from swarmpy.plan.volumes import recovery
+from swarmpy.plan.volumes.mounts import record_of
+from swarmpy.state.changes import Put
+from tests.plan.harness import SECOND
+from tests.plan.volumes.harness import VolumeHarness, stateful
+
+
+def volume(name, target="/data", **options):
+    return {"Type": "volume", "Source": name, "Target": target, "VolumeOptions": options}
+
+
+class Sites(VolumeHarness):
+    def __init__(self):
+        super().__init__(new=True)
+        repository = Repository(location="built-in", password="p")
+        self.settings = SnapshotSettings(repository=repository, schedule="@hourly", legacy_nodes=())
+        self.put(Put(replace(self.state.cluster, snapshots=self.settings)))
+
+    def add(self, name, *mounts, replicas=1, node="==w1", labels=None):
+        placement = {"Placement": {"Constraints": [f"node.hostname{node}"]}}
+        raw = json.loads(stateful(name, replicas, mounts=list(mounts) or [volume(name)], template=placement))
+        raw["Labels"] |= {NAMESPACE_LABEL: name.partition("_")[0], **(labels or {})}
+        self.deploy(json.dumps(raw))
+
+    def entry(self, name, snapshot, age=0, **fields):
+        record = record_of(self.state, name, "node-w1")
+        place = {"name": name, "node_id": "node-w1", "node_name": "w1", "users": record.users}
+        stored = {"restic_id": f"{snapshot}-{name}", "snapshot_id": snapshot, "taken_at": self.now - age}
+        return SavedVolume(**place | stored | {"stack": name.partition("_")[0]} | fields)
+
+    def record(self, **costs):
+        """Record a snapshot of just now, in which the volumes cost these seconds."""
+        stored = {"node_id": "node-w1", "taken_at": self.now, "restic_id": "r"}
+        entries = tuple(
+            VolumeSnapshot(name=name, cost=cost * SECOND, **stored) for name, cost in costs.items()
+        )
+        self.put(Put(Snapshot(id="s", state="complete", restic_id="m", volumes=entries)))
+
+
+@pytest.fixture
+def sites():
+    return Sites()
+
+
+def deployer(*grants):
+    return User(id="u", name="dana", role="deployer", stacks=("shop",), grants=grants)
+
+
+def manifest(key, *entries):
+    return Manifest(id=key, cluster_id="c", taken_at=1, volumes=entries)
+
+
+def test_a_stack_is_frozen_together_except_for_further_replicas_and_snapshot_commands(sites):
+    sites.add("shop_db")
+    sites.add("shop_web", volume("shop_web{{.Task.Slot}}"), replicas=2)
+    sites.add("shop_dump", labels={COMMAND_LABEL: "dump"})
+    sites.add("blog_db")
+    groups = [{"node-w1": (one.name,)} for one in sorted(sites.state.volumes, key=lambda one: one.name)]
+    sets = [[name for name, _ in selection.keys_of(*one)] for one in selection.by_stack(sites.state, groups)]
+    assert sorted(sets) == [["blog_db"], ["shop_db", "shop_web1"], ["shop_dump"], ["shop_web2"]]
+
+
+def test_a_volume_that_is_due_takes_along_those_of_its_stack_that_cost_no_more(sites):
+    def resting():
+        return {name for name, _ in schedule.recent(sites.now, sites.state, sites.settings)}
+
+    for name in ("shop_db", "shop_media", "blog_db"):
+        sites.add(name)
+    sites.record(shop_db=1, shop_media=500, blog_db=1)
+    assert resting() == {"shop_db", "shop_media", "blog_db"}
+    sites.add("shop_new")
+    sites.now = sites.state.snapshots["s"].volumes[0].taken_at
+    assert resting() == {"shop_media", "blog_db"}
+
+
+@pytest.mark.parametrize(
+    ("path", "found"),
+    [
+        ("/data", ("shop_web", "/_data")),
+        ("data//a/./b/", ("shop_web", "/_data/a/b")),
+        ("/data/inner/../a", ("shop_web", "/_data/a")),
+        ("/data/inner/a", ("shop_inner", "/_data/part/a")),
+        ("/data/tmp/a", None),
+        ("/data/../swarmpy-extras.json", None),
+        ("/database", None),
+        ("", None),
+    ],
+)
+def test_a_path_stays_within_its_mount(sites, path, found):
+    tmpfs = {"Type": "tmpfs", "Target": "/data/tmp"}
+    sites.add("shop_web", volume("shop_web"), volume("shop_inner", "/data/inner/", Subpath="part"), tmpfs)
+    arguments = sites.state, Access(sites.state, None), sites.slots("shop_web")[0], path
+    if found is None:
+        with pytest.raises(InvalidArgument):
+            files.locate(*arguments)
+    else:
+        place = files.locate(*arguments)
+        assert (place.volume.name, place.stored_path) == found
+
+
+def test_a_deployer_reads_only_what_it_could_export_or_enter(sites):
+    bind = {"Type": "bind", "Source": "/srv/media", "Target": "/media"}
+    sites.add("shop_web", volume("shop_web"), volume("blog_db", "/blog"))
+    sites.add("shop_media", bind)
+    access = Access(sites.state, deployer())
+    web, media = (sites.slots(name)[0] for name in ("shop_web", "shop_media"))
+    place = files.locate(sites.state, access, web, "/data/a")
+    own = sites.entry("shop_web", "s")
+    assert files.entry_of(sites.state, access, place, manifest("s", own)) == own
+    with pytest.raises(PermissionDenied, match="not your stack's"):
+        files.entry_of(sites.state, access, place, manifest("s", replace(own, stack="other")))
+    with pytest.raises(PermissionDenied, match="volume blog_db"):
+        files.locate(sites.state, access, web, "/blog/a")
+    with pytest.raises(PermissionDenied, match="grant exec"):
+        files.locate(sites.state, access, media, "/media/a")
+    with pytest.raises(PermissionDenied, match="cannot enter it"):
+        files.locate(sites.state, Access(sites.state, deployer("exec")), media, "/media/a")
+
+    place = files.locate(sites.state, Access(sites.state, None), media, "/media/a")
+    present = sites.entry("/srv/media", "s", stack="")
+    assert files.entry_of(sites.state, access, place, manifest("s", present)) == present
+    with pytest.raises(PermissionDenied):
+        files.entry_of(sites.state, access, place, manifest("s", replace(present, taken_at=1)))
+
+
+@pytest.fixture
+def lost(sites):
+    """Three stacks had data on w1, which is down. Only w1 suits the wiki's files."""
+    for name in ("w2", "w3"):
+        sites.set_node(name, availability="pause")
+    for name in ("shop_db", "shop_web", "wiki_db", "blog_db"):
+        sites.add(name, node="!=none")
+    sites.add("wiki_files")
+    for name in ("w2", "w3"):
+        sites.set_node(name, availability="active")
+    sites.add("shop_live", node="==w2")
+    sites.record(shop_db=0)
+    names = ("shop_db", "shop_web", "wiki_db", "wiki_files")
+    whole = manifest("whole", *(sites.entry(name, "whole", HOUR) for name in names))
+    latest = manifest("newer", sites.entry("shop_db", "newer"), *whole.volumes[1:])
+    sites.set_node("w1", state=NodeState.DOWN)
+    sites.settle()
+    return SimpleNamespace(state=sites.state, manifests={None: latest, "whole": whole})
+
+
+async def plan(lost, node, user=None):
+    """Return the volumes that would be restored, and the events."""
+    events = []
+
+    async def emit(event):
+        events.append(event)
+
+    finder = Finder(None, lost.state, None)
+    finder._manifests = lost.manifests
+    restore = NodeRestore(lost.state, Access(lost.state, user), finder, emit)
+    volumes = await restore.plan(node, "", "seed")
+    try:
+        await restore.check()
+    except FailedPrecondition as error:
+        events.append({"error": error.message})
+    return volumes, events
+
+
+async def test_each_stack_returns_whole_from_one_snapshot_or_fails_alone(lost):
+    assert recovery.node_command(lost.state, "node-w1") == "swarmpy snapshot restore --from w1"
+    volumes, (shop, blog, wiki, end) = await plan(lost, "w1")
+    assert volumes == ["shop_db", "shop_web"]
+    assert {one["snapshot"] for one in shop["plan"]["volumes"]} == {"whole"}
+    assert "shop_db has a newer copy" in shop["plan"]["notes"][0]
+    assert "the snapshot has no volume blog_db" in blog["warning"]
+    assert "no node can take volume wiki_files" in wiki["warning"]
+    assert "error" in end
+
+
+async def test_a_deployer_restores_its_own_stacks_and_nobody_a_node_that_is_up(lost):
+    volumes, events = await plan(lost, "w1", deployer())
+    assert (volumes, [one["plan"]["name"] for one in events]) == (["shop_db", "shop_web"], ["stack shop"])
+    with pytest.raises(FailedPrecondition, match="w2 is not down"):
+        await plan(lost, "w2")
+    with pytest.raises(NotFound, match="node w9 not found"):
+        await plan(lost, "w9")
