@@ -96,17 +96,20 @@ class DataRollbackApi:
             moment = await Finder(self._restic(), state, at, params.span).stack(stack)
             target = choice.release_at(state, current, moment, params.to, params.volumes)
             manifests, source, times = [moment.manifest], choice.source_at(stack, moment), moment.notes
+            is_of_its_time = params.to is None
         else:
             now = max(state.at, self._context.clock.now())
             target, following = choice.choose_releases(now, state, current, params.to, params.volumes)
             manifests = await self._manifests(state, following)
             source, times = choice.source_before(state, following, manifests), ()
+            is_of_its_time = False
         target, notes = choice.without_failures(state, target)
         chosen = choice.choose_volumes(state, source, params.volumes)
         if (user := restricted_user()) is not None:
             for restore in chosen.restores:
                 check_rolled_back(state, user, stack, restore.name)
             Access(state, user).check(manifests, (one for one in chosen.restores if not is_path(one.name)))
+        later = [] if is_of_its_time else _later_changes(state, chosen)
         key = self._context.new_id()
         admit = partial(admit_step, self._context.rules())
         restored = choice.without_checkpoints(state, chosen)
@@ -128,7 +131,8 @@ class DataRollbackApi:
         return steps, {
             "release": None if dry_run else current.number + 1,
             "target": releases.summary(state, target),
-            "data": _render(state, chosen, [*times, *notes]) | {"undo": "" if params.no_snapshot else undo},
+            "data": _render(state, chosen, [*times, *notes, *later])
+            | {"undo": "" if params.no_snapshot else undo},
         }
 
     async def _after_uploads(self, stack: str) -> ClusterState:
@@ -161,9 +165,13 @@ class DataRollbackApi:
         )
 
 
-def _render(state: ClusterState, chosen: Choice, notes: list[str]) -> render.Json:
+def _later_changes(state: ClusterState, chosen: Choice) -> list[str]:
     records = (record_of(state, one.name, one.target) for one in chosen.restores)
     services = {user.service for record in records if record for user in record.users}
+    return list(data.changes_since(state, services, min(one.taken_at for one in chosen.restores)))
+
+
+def _render(state: ClusterState, chosen: Choice, notes: list[str]) -> render.Json:
     return {
         "volumes": [
             {
@@ -175,5 +183,5 @@ def _render(state: ClusterState, chosen: Choice, notes: list[str]) -> render.Jso
             for one in chosen.restores
         ],
         "left": chosen.left,
-        "notes": [*notes, *data.changes_since(state, services, min(one.taken_at for one in chosen.restores))],
+        "notes": notes,
     }

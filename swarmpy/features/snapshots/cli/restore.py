@@ -2,6 +2,7 @@
 
 import json
 import shlex
+import sys
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -94,6 +95,7 @@ def _restore_node(client: Client, parsed: ParsedArgs) -> int:
             for event in _events(client, path, query, progress):
                 if "plan" in event:
                     echo_lines(map(escape_control, _describe_plan(event["plan"])))
+                    sys.stdout.flush()
         except KeyboardInterrupt:
             if not is_plan:
                 progress.say(_CONTINUES)
