@@ -10,9 +10,9 @@ import secrets
 from collections import defaultdict
 from posixpath import join
 
-from swarmpy.features.snapshots.adapter.restic.rclone import MAX_SFTP_REQUESTS, UPLOADS, Server
+from swarmpy.features.snapshots.adapter.restic.rclone import MAX_SFTP_REQUESTS, UPLOADS
+from swarmpy.features.snapshots.adapter.restic.storage import Storage
 from swarmpy.model.snapshots import RESTIC_ID
-from swarmpy.ports import MAX_CHUNK_BYTES
 from swarmpy.streams.task_group import TaskGroup
 
 logger = logging.getLogger(__name__)
@@ -30,7 +30,7 @@ class Scanner:
         self._intact = defaultdict[tuple[str, str], set[tuple[str, int]]](set)
         """Names and sizes, by storage and directory."""
 
-    async def damaged(self, server: Server, directory: str) -> list[str]:
+    async def damaged(self, server: Storage, directory: str) -> list[str]:
         """Return the names of the damaged files in a directory. Raises ResticError."""
         sizes = await server.sizes(directory)
         listed = {(name, size) for name, size in sizes.items() if RESTIC_ID.fullmatch(name)}
@@ -57,18 +57,20 @@ class Scanner:
         return sorted(found)
 
 
-async def _digest(server: Server, path: str, size: int) -> str | None:
+async def _digest(server: Storage, path: str, size: int) -> str | None:
     """Return a file's SHA-256, or None if it is gone or not of the listed size, which proves no damage."""
     digest = hashlib.sha256()
     received = 0
-    async with server.request("GET", path) as reply:
-        async for data in reply.content.iter_chunked(MAX_CHUNK_BYTES):
+    async with server.download("GET", path) as reply:
+        if reply is None:
+            return None
+        async for data in reply.chunks:
             digest.update(data)
             received += len(data)
-    return digest.hexdigest() if reply.ok and received == size else None
+    return digest.hexdigest() if received == size else None
 
 
-async def set_aside_damaged(server: Server, scanner: Scanner, directory: str) -> None:
+async def set_aside_damaged(server: Storage, scanner: Scanner, directory: str) -> None:
     """Move a repository's damaged files away, and delete its unfinished uploads."""
     places = {"locks": f"{DAMAGED}/locks", "snapshots": f"{DAMAGED}/snapshots", "index": AWAITING_REBUILD}
     for kind, place in places.items():
@@ -79,18 +81,18 @@ async def set_aside_damaged(server: Server, scanner: Scanner, directory: str) ->
         await server.remove(join(directory, UPLOADS, name))
 
 
-async def needs_rebuild(server: Server, directory: str) -> bool:
+async def needs_rebuild(server: Storage, directory: str) -> bool:
     """Return whether an index file was set aside since the repository's index was last rebuilt."""
     return bool(await server.sizes(join(directory, AWAITING_REBUILD)))
 
 
-async def record_rebuild(server: Server, directory: str) -> None:
+async def record_rebuild(server: Storage, directory: str) -> None:
     """Record that the repository's index has been rebuilt."""
     for name in await server.sizes(join(directory, AWAITING_REBUILD)):
         await server.move(join(directory, AWAITING_REBUILD, name), join(directory, DAMAGED, "index", name))
 
 
-async def set_aside_unused_keys(server: Server, directory: str) -> None:
+async def set_aside_unused_keys(server: Storage, directory: str) -> None:
     """Let a repository that does not open be created again, unless anything was ever stored in it.
 
     `restic init` writes a key and then `config`. If it ends between them, recent versions refuse to run

@@ -21,6 +21,7 @@ from swarmpy.features.snapshots.adapter.restic.guard import Guard
 from swarmpy.features.snapshots.adapter.restic.keys import MasterKey
 from swarmpy.features.snapshots.adapter.restic.relay import Clients, relay
 from swarmpy.features.snapshots.adapter.restic.session import Session
+from swarmpy.features.snapshots.adapter.restic.storage import Storage
 from swarmpy.features.snapshots.port.gateway import Access, Contents, Grant
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.store import NodeStore
@@ -50,7 +51,7 @@ class _Shared:
 
     stack: AsyncExitStack = field(default_factory=AsyncExitStack)
     starting: asyncio.Lock = field(default_factory=asyncio.Lock)
-    server: rclone.Server | None = None
+    server: Storage | None = None
     users: int = 0
 
 
@@ -118,7 +119,7 @@ class RcloneGateway:
                     await self.check(storage)  # do not wait for a dead storage once for each volume
 
     async def _repair(
-        self, server: rclone.Server, repository: Repository, directory: str, contents: Contents
+        self, server: Storage, repository: Repository, directory: str, contents: Contents
     ) -> None:
         """Set a repository's damaged files aside, and rebuild its index if necessary.
 
@@ -168,7 +169,7 @@ class RcloneGateway:
             raise Unavailable("the node did not start its relay to the storage: see its daemon log")
         async with AsyncExitStack() as servers:
 
-            async def open_repository(grant: Grant) -> tuple[rclone.Server, MasterKey]:
+            async def open_repository(grant: Grant) -> tuple[Storage, MasterKey]:
                 server = await servers.enter_async_context(self._server(grant.storage))
                 return server, await self._master_key(server, grant)
 
@@ -233,7 +234,7 @@ class RcloneGateway:
         return 0
 
     @asynccontextmanager
-    async def _server(self, storage: Repository) -> AsyncIterator[rclone.Server]:
+    async def _server(self, storage: Repository) -> AsyncIterator[Storage]:
         key = msgspec.json.encode(storage)
         shared = self._servers[key]
         shared.users += 1
@@ -253,7 +254,7 @@ class RcloneGateway:
                 del self._servers[key]
                 await shared.stack.aclose()
 
-    async def _master_key(self, server: rclone.Server, grant: Grant) -> MasterKey:
+    async def _master_key(self, server: Storage, grant: Grant) -> MasterKey:
         path = f"{grant.directory}/config"
         repository = within(grant.storage, grant.directory)
         if (config := await server.read(path)) is None and not grant.restore:

@@ -22,12 +22,11 @@ from typing import IO
 import msgspec
 
 from swarmpy.features.snapshots.adapter.restic.keys import HEADER_LENGTH_BYTES, MasterKey
-from swarmpy.features.snapshots.adapter.restic.rclone import Server
 from swarmpy.features.snapshots.adapter.restic.relay import FINAL
+from swarmpy.features.snapshots.adapter.restic.storage import Storage
 from swarmpy.features.snapshots.port.gateway import Access, Grant
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model.objects import Repository
-from swarmpy.ports import MAX_CHUNK_BYTES
 
 MAX_HEADER_BYTES = 17 << 20
 """restic's own limit for a pack's header."""
@@ -71,7 +70,7 @@ class Guard:
         self,
         grant: Grant,
         location: str,
-        open_repository: Callable[[Grant], Awaitable[tuple[Server, MasterKey]]],
+        open_repository: Callable[[Grant], Awaitable[tuple[Storage, MasterKey]]],
     ) -> None:
         self.access = Access(Repository(location=location, password=secrets.token_hex()))
         self.failure = Reply(FINAL if grant.storage.is_built_in else HTTPStatus.INTERNAL_SERVER_ERROR)
@@ -79,7 +78,7 @@ class Guard:
         self._grant = grant
         self._open_repository = open_repository
         self._opening = asyncio.Lock()
-        self._opened: tuple[Server, MasterKey] | None = None
+        self._opened: tuple[Storage, MasterKey] | None = None
         self._has_tried = False
         self._key_file = b""
         self._locks: set[str] = set()
@@ -103,9 +102,8 @@ class Guard:
         elif reply := await self._instead_of_reading(*opened, method, kind, name):
             yield reply
         else:
-            async with server.request(method, stored, byte_range=byte_range) as got:
-                content = got.content.iter_chunked(MAX_CHUNK_BYTES)
-                yield Reply(got.status, got.content_length, content) if got.ok else NOT_FOUND
+            async with server.download(method, stored, byte_range) as got:
+                yield NOT_FOUND if got is None else Reply(*got)
 
     async def close(self) -> None:
         """Remove the node's locks. It can write nothing more, whether or not its restic has ended."""
@@ -113,7 +111,7 @@ class Guard:
             for name in sorted(self._locks):
                 await self._opened[0].remove(f"{self._grant.directory}/locks/{name}")
 
-    async def _open(self) -> tuple[Server, MasterKey] | None:
+    async def _open(self) -> tuple[Storage, MasterKey] | None:
         async with self._opening:
             if not self._has_tried:
                 self._has_tried = True
@@ -126,7 +124,7 @@ class Guard:
         return self._opened
 
     async def _change(
-        self, server: Server, method: str, kind: str, name: str, upload: Upload | None
+        self, server: Storage, method: str, kind: str, name: str, upload: Upload | None
     ) -> Reply:
         """Serve a node's write request. The node may only add files and remove its own locks.
 
@@ -150,7 +148,7 @@ class Guard:
         return OK
 
     async def _instead_of_reading(
-        self, server: Server, key: MasterKey, method: str, kind: str, name: str
+        self, server: Storage, key: MasterKey, method: str, kind: str, name: str
     ) -> Reply | None:
         """Return the reply to a read that does not go to the storage, or else None."""
         wanted = self._grant.restore
@@ -173,7 +171,7 @@ class Guard:
             return None if await self._holds_trees(server, key, name) else FORBIDDEN
         return None
 
-    async def _holds_trees(self, server: Server, key: MasterKey, name: str) -> bool:
+    async def _holds_trees(self, server: Storage, key: MasterKey, name: str) -> bool:
         """Return whether a pack holds only directory trees, and no file content.
 
         The pack's own header decides. The node could add an index that says otherwise.

@@ -14,21 +14,19 @@ from typing import IO, Any
 from urllib.parse import unquote
 
 import aiohttp
-import msgspec
 
 from swarmpy.adapters.linux import children
 from swarmpy.features.snapshots.adapter.restic.process import PATH, memory_file, read_line
+from swarmpy.features.snapshots.adapter.restic.storage import MAX_UPLOADS, Download, Storage
 from swarmpy.features.snapshots.port.restic import ResticError
-from swarmpy.model import decoding
 from swarmpy.model.objects import Repository
 from swarmpy.model.restic import sftp_server
+from swarmpy.ports import MAX_CHUNK_BYTES
 
 LISTING_TYPE = "application/vnd.x.restic.rest.v2"
 USER = "swarmpy"
 TIMEOUT = 600.0
 """Seconds for its start, a command or a reply. At low priority, it may get 1% of a busy manager's CPU."""
-MAX_UPLOADS = 8
-"""How many files are on their way to one storage. rclone keeps a part of each in memory."""
 MAX_SFTP_REQUESTS = 4
 """rclone opens a connection for each request in progress, and some hosted servers allow only 10."""
 MAX_SFTP_LISTINGS = 3
@@ -56,11 +54,6 @@ _COMMON = {
     "RCLONE_RETRIES": "1",
     "RCLONE_USE_SERVER_MODTIME": "true",
 }
-
-
-class _File(msgspec.Struct):
-    name: str
-    size: int
 
 
 def _s3(repository: Repository) -> tuple[str, dict[str, str]]:
@@ -201,7 +194,7 @@ async def _flush(path: str) -> None:
         raise ResticError(log.decode(errors="replace").strip() or f"cannot write {path} to disk")
 
 
-class Server:
+class Server(Storage):
     """A running `rclone serve restic` for `remote`, which only this process has the password for.
 
     restic's protocol cannot rename, so that goes through the same process's remote control API.
@@ -221,7 +214,6 @@ class Server:
         self._log = ""
         self._next_error = asyncio.Event()
         self._known = asyncio.Event()
-        self.ended = False
 
     async def follow(self, log: asyncio.StreamReader) -> None:
         """Read rclone's log until it ends."""
@@ -232,12 +224,12 @@ class Server:
                 self._url = self._url or found[1]
                 self._known.set()
             elif line[:1].isdigit() and "NOTICE" not in line:
-                self.note(line)
+                self._note(line)
         self.ended = True
         self._next_error.set()
         self._known.set()
 
-    def note(self, failure: str) -> None:
+    def _note(self, failure: str) -> None:
         """Take a line as the explanation of the requests that are failing."""
         self._log = failure
         self._next_error.set()
@@ -283,26 +275,15 @@ class Server:
                 await asyncio.wait_for(explained.wait(), LOG_TIMEOUT)
             raise self.error() from None
 
-    async def read(self, path: str, byte_range: str = "") -> bytes | None:
-        """Return a small file, a part of a file or a listing, or None if there is no such file."""
-        async with self.request("GET", path, byte_range=byte_range) as reply:
-            return await reply.read() if reply.ok else None
-
-    async def size(self, path: str) -> int | None:
-        """Return the length of a file, or None if there is none."""
-        async with self.request("HEAD", path) as reply:
-            return reply.content_length if reply.ok else None
-
-    async def sizes(self, directory: str) -> dict[str, int]:
-        """Return the lengths of all files below a directory, which need not exist, by name."""
-        try:
-            files = decoding.from_json(await self.read(f"{directory}/") or b"", list[_File])
-        except msgspec.MsgspecError as error:
-            raise ResticError(f"cannot understand rclone's output: {error}") from None
-        return {file.name: file.size for file in files}
+    @asynccontextmanager
+    async def download(self, method: str, path: str, byte_range: str = "") -> AsyncIterator[Download | None]:
+        """See `Storage.download`."""
+        async with self.request(method, path, byte_range=byte_range) as reply:
+            chunks = reply.content.iter_chunked(MAX_CHUNK_BYTES)
+            yield Download(reply.status, reply.content_length, chunks) if reply.ok else None
 
     async def write(self, path: str, body: IO[bytes]) -> None:
-        """Store the file REPOSITORY/KIND/NAME. It gets that name only when all of it is there."""
+        """See `Storage.write`."""
         async with self._uploads:
             if self.location.startswith("s3:"):  # whose uploads are atomic
                 await self._upload(path, body)
