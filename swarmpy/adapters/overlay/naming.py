@@ -7,6 +7,7 @@ be deleted. A bridge port's alias holds the endpoint and task IDs.
 import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
+from functools import lru_cache
 
 from swarmpy.adapters.overlay.addresses import normalize, sort_key
 from swarmpy.model.ids import SHORT_ID_LENGTH
@@ -114,6 +115,7 @@ def format_endpoint_alias(plug: VethPort) -> str:
     )
 
 
+@lru_cache(maxsize=2048)  # every poll of the links reads every alias
 def parse_endpoint_alias(alias: str) -> VethPort | None:
     """Parse a veth alias. Return None if it is not a valid endpoint alias."""
     fields = _parse_alias(_ENDPOINT_TAG, alias)
