@@ -95,7 +95,7 @@ def test_a_deleted_upload_returns_and_no_link_is_followed(blog):
 
 
 def test_a_clone_has_its_own_url_and_data(blog):
-    user, password = re.search(r"user (\w+).*password:? (\S+)", blog.sh(CLONE), re.DOTALL).groups()
+    user, password = re.search(r"need the user (\w+) .*:\s+(\S+)", blog.sh(CLONE)).groups()
     staging = wordpress.Site(blog.cluster, "staging", "https://staging.test", ("-u", f"{user}:{password}"))
     blog.sh(CHANGE_URL)
     staging.wait_for_title("Evening")

@@ -6,9 +6,9 @@ from contextlib import aclosing
 
 from swarmpy.api.resources.volumes import Output
 from swarmpy.features.snapshots.api.volume_restores import restic_errors
-from swarmpy.features.snapshots.leader.restore_source import storage_of
 from swarmpy.features.snapshots.plan.files import Place
 from swarmpy.features.snapshots.port.restic import Restic, StoredFile
+from swarmpy.features.snapshots.streams.gateway import storage_of
 from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.snapshots import SavedVolume, within
 from swarmpy.plan.volume_lifecycle.sources import restore_from

@@ -3,11 +3,10 @@
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
-from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.port.gateway import Gateway, Grant
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
-from swarmpy.features.snapshots.streams.gateway import granted, isolate, with_cause
+from swarmpy.features.snapshots.streams.gateway import granted, isolate, storage_of, with_cause
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.ids import derive_id
@@ -15,24 +14,10 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, Repository, VolumeRestore
 from swarmpy.model.snapshots import within
 from swarmpy.model.streams.volumes import RESTORE, WRITE_BACK, ImportParams, RestoreParams, WriteBackParams
-from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.volumes.saved import repositories
 from swarmpy.ports import Body, Stream
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, open_call
 from swarmpy.streams.volume_copy import expect
-
-
-async def storage_of(gateway: Gateway, state: ClusterState, restore: VolumeRestore) -> Repository:
-    """Return the repository with the snapshot: the one in use, or the built-in one that it has replaced."""
-    if not (found := repositories(state)):
-        raise FailedPrecondition(NOT_CONFIGURED)
-    for earlier in found[1:]:
-        with suppress(ResticError):  # its nodes' absence must not keep the other from being read
-            contents = (await gateway.repositories(earlier, require_cluster(state).id)).get(restore.directory)
-            if contents is not None and restore.snapshot in contents.snapshots:
-                return earlier
-    return found[0]
 
 
 @asynccontextmanager

@@ -2,15 +2,19 @@
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
+from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.port.gateway import Access, Gateway, Grant
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model.calls import Empty
 from swarmpy.model.commands import AnyCommand, IsolateSnapshots, Result
-from swarmpy.model.objects import Node
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.objects import Node, Repository, VolumeRestore
 from swarmpy.model.streams.snapshots import RELAY
+from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.volumes.saved import repositories
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, open_call
 
@@ -51,3 +55,15 @@ async def isolate(
         logger.warning("workers still get the repository's credentials: error=%r", str(error))
     else:
         await submit(IsolateSnapshots())
+
+
+async def storage_of(gateway: Gateway, state: ClusterState, restore: VolumeRestore) -> Repository:
+    """Return the repository with the snapshot: the one in use, or the built-in one that it has replaced."""
+    if not (found := repositories(state)):
+        raise FailedPrecondition(NOT_CONFIGURED)
+    for earlier in found[1:]:
+        with suppress(ResticError):  # its nodes' absence must not keep the other from being read
+            contents = (await gateway.repositories(earlier, require_cluster(state).id)).get(restore.directory)
+            if contents is not None and restore.snapshot in contents.snapshots:
+                return earlier
+    return found[0]
