@@ -52,8 +52,8 @@ class ExitTracker:
     async def update(self, containers: Iterable[Container]) -> tuple[Container, ...]:
         """Record a container listing and return it annotated.
 
-        `started_at` is cleared on containers that this process has seen running: no reboot stopped them,
-        however the clock has changed since.
+        `started_at` is cleared on exited containers that this process has seen running: no reboot stopped
+        them, however the clock has changed since.
         """
         containers = tuple(map(self._mark_starting, containers))
         self._outage_since = None
@@ -71,8 +71,8 @@ class ExitTracker:
         visible |= await self._live_pids(running.keys() - visible)
         self._processes = {pid: running[pid] for pid in sorted(visible)}
         return tuple(
-            replace(container, started_at=0) if container.id in self._seen_alive else container
-            for container in containers
+            replace(one, started_at=0) if one.id in self._seen_alive and not one.alive else one
+            for one in containers
         )
 
     def record_created(self, container_id: str) -> None:
