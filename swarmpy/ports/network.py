@@ -309,7 +309,7 @@ class PathProber(Protocol):
         """Return the `addresses` in `namespace` at which a DNS server answers a query for `name`."""
 
     async def lacks_engine_rules(self, *, fresh: bool) -> bool | None:
-        """Return whether the Engine should have firewall rules and has none, or None if that is unknown.
+        """Return whether the Engine lacks its firewall rules, or a table of them. None means unknown.
 
         Without `fresh`, the call is cheap enough for polling, but may miss a change made by iptables-legacy.
         """

@@ -8,15 +8,21 @@ import pytest
 from swarmpy.adapters.linux.netns import run_in_new_netns
 from swarmpy.adapters.nftables.engine_rules import has_rules, manages_firewall
 
+NFT = "iptables-nft -t nat -A OUTPUT; iptables-nft -t nat -N DOCKER; iptables-nft -N DOCKER"
+LEGACY = "iptables-legacy -t nat -N DOCKER; iptables-legacy -N DOCKER"
+RELOAD_FILTER = r"printf '*filter\n-A FORWARD -j REJECT\nCOMMIT\n' |"
+
 
 @pytest.mark.root
 @pytest.mark.parametrize(
     ("script", "before_flush", "after_flush"),
     [
-        ("iptables-nft -t nat -A OUTPUT; iptables-nft -t nat -N DOCKER", True, False),
+        (NFT, True, False),
+        (f"{NFT}; {RELOAD_FILTER} iptables-nft-restore", False, False),
         ("iptables-nft -t nat -A OUTPUT; iptables-nft -N DOCKER", False, False),
-        ("iptables-legacy -t nat -N DOCKER", True, True),
-        ("iptables-legacy -t nat -N OTHER; iptables-nft -t nat -N DOCKER", True, False),
+        (LEGACY, True, True),
+        (f"{LEGACY}; {RELOAD_FILTER} iptables-legacy-restore", False, False),
+        (f"iptables-legacy -t nat -N OTHER; {NFT}", True, False),
         ("nft add table ip docker-bridges", True, False),
     ],
 )

@@ -154,6 +154,18 @@ def test_flushed_firewall_is_a_problem_until_its_advice_is_followed(host: Host) 
     assert cluster.containers("app", "m1") == host.started
 
 
+def test_reloaded_filter_table_is_a_problem_until_the_engine_restarts(host: Host) -> None:
+    rules = r"*filter\n:FORWARD ACCEPT\n-A FORWARD -j REJECT\nCOMMIT\n"  # as on Oracle Cloud
+    assert "rules are missing" not in host.problems()
+    host.cluster.exec_on("m1", "sh", "-c", f"printf '{rules}' | iptables-restore")
+    wait_until(lambda: "rules are missing" in host.problems(), 60, "the loss is reported")
+    assert not host.reaches_outside()
+    host.restart_engine()
+    wait_until(lambda: "rules are missing" not in host.problems(), 60, "the problem ends")
+    assert host.reaches_outside()
+    host.cluster.exec_on("m1", "iptables", "-D", "FORWARD", "-j", "REJECT")
+
+
 def test_engine_that_manages_no_firewall_is_no_problem(host: Host) -> None:
     alarms = host.alarms()
     host.cluster.exec_on("m1", "nft", "flush", "ruleset")

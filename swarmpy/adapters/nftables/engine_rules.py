@@ -19,10 +19,11 @@ _PID_FILE = Path("/run/docker.pid")
 _LEGACY_TABLES = Path("/proc/thread-self/net/ip_tables_names")
 _XTABLES_WAIT = "2"
 """Seconds to wait for the xtables lock."""
-_ENGINE_CHAINS = re.compile(
-    r"^table ip docker-bridges |^table ip nat \{\n(?:\t.*\n|\n)*?\tchain DOCKER ", re.MULTILINE
-)
-"""What the Engine's nftables backend and iptables-nft create."""
+_TABLES = {"nat", "filter"}
+"""Each has a chain DOCKER. `iptables-restore` replaces only the tables in its file, often just `filter`."""
+_TABLE_WITH_CHAIN = re.compile(r"^table ip (\w+) \{\n(?:\t.*\n|\n)*?\tchain DOCKER ", re.MULTILINE)
+_NATIVE_TABLE = re.compile(r"^table ip docker-bridges ", re.MULTILINE)
+"""What the Engine's nftables backend creates instead."""
 _KEY = "intact"
 
 
@@ -59,18 +60,19 @@ class EngineRules:
 
 
 def has_rules() -> bool:
-    """Return whether any backend has the Engine's NAT chain. Raises OSError or NetworkError."""
-    if _has_legacy_rules():
+    """Return whether any backend has the Engine's NAT and filter chains. Raises OSError or NetworkError."""
+    if all(map(_has_legacy_chain, _TABLES)):
         return True
-    return bool(_ENGINE_CHAINS.search(libnftables.run("list chains ip\n")))
+    chains = libnftables.run("list chains ip\n")
+    return bool(_NATIVE_TABLE.search(chains)) or _TABLES.issubset(_TABLE_WITH_CHAIN.findall(chains))
 
 
-def _has_legacy_rules() -> bool:
-    if not _LEGACY_TABLES.exists() or "nat" not in _LEGACY_TABLES.read_text().split():
+def _has_legacy_chain(table: str) -> bool:
+    if not _LEGACY_TABLES.exists() or table not in _LEGACY_TABLES.read_text().split():
         return False  # asking for the table would create it
     path = os.defpath + ":/usr/sbin:/sbin"
     program = shutil.which("iptables-legacy", path=path) or shutil.which("iptables", path=path) or "iptables"
-    command = [program, "-w", _XTABLES_WAIT, "-t", "nat", "-S", "DOCKER"]
+    command = [program, "-w", _XTABLES_WAIT, "-t", table, "-S", "DOCKER"]
     status = subprocess.run(command, capture_output=True, check=False).returncode
     if status not in (0, 1):  # 4: the xtables lock is held
         raise NetworkError(f"{program} exited with {status}")

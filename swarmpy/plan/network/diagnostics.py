@@ -37,8 +37,8 @@ NAT_HINT = "run the overlays over WireGuard, which crosses NAT: swarmpy swarm up
 def engine_firewall_condition(*, live_restore: bool) -> Condition:
     """Describe the loss of the Engine's firewall rules, with a fix that stops no container."""
     detail = (
-        "the Engine's firewall rules are missing (nft flush ruleset?): containers have no outbound "
-        "connectivity, and ports published with mode=host are unreachable"
+        "the Engine's firewall rules are missing (nft flush ruleset, or iptables-restore?): containers lose "
+        "their outbound connectivity or their isolation, and ports with mode=host cannot be published"
     )
     fix = "on that node, restore any rules of your own in DOCKER-USER; "
     if not live_restore:

@@ -137,8 +137,8 @@ def test_report_lists_problems():
                 "no link has the ingress address (yet)",
                 "the DNS server at 10.0.1.100 does not respond",
                 "network front is missing from the Engine, although tasks are running on it",
-                "the Engine's firewall rules are missing (nft flush ruleset?): containers have no outbound "
-                "connectivity, and ports published with mode=host are unreachable",
+                "the Engine's firewall rules are missing (nft flush ruleset, or iptables-restore?): containers "
+                "lose their outbound connectivity or their isolation, and ports with mode=host cannot be published",
                 "the firewall chain `inet admin forward` drops forwarded packets, so published ports are "
                 "unreachable on this node",
             ]
