@@ -22,8 +22,10 @@ def test_drain_fails_no_request_and_names_the_task_that_has_nowhere_to_go(cluste
     target = f"{cluster.lab.node('m1').address}:8080"
     wait_for_response(cluster, "c1", target)
     with traffic(cluster, target, rate=20) as load:
-        result = cluster.swarmpy("node", "update", "--availability", "drain", "--wait", "w1", seconds=120)
+        drain = ("node", "update", "--availability", "drain", "--wait", "w1")
+        result = cluster.swarmpy(*drain, seconds=120, check=False)
     print(result.stdout, result.stderr)
+    assert (result.returncode, "service pinned has no task left" in result.stderr) == (1, True)
     load.assert_no_failures(min_requests=150)
     assert not cluster.container_ids("web", "w1") + cluster.container_ids("pinned", "w1")
     assert [task["Node"] for task in cluster.tasks("web")] == ["w2", "w2"]

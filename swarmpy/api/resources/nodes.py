@@ -15,7 +15,13 @@ from swarmpy.model.lifecycle import Availability, NodeState, Role
 from swarmpy.model.specs import NodeSpec, compact_json, node_view, normalize_keys, parse_spec
 from swarmpy.plan.access.roles import READ
 from swarmpy.plan.admission.node_warnings import displaced_tasks, node_warnings
-from swarmpy.plan.diagnostics.drain_progress import departures, unserved_slots
+from swarmpy.plan.diagnostics.drain_progress import (
+    departures,
+    held_services,
+    is_stranded,
+    unserved_slots,
+    vacated,
+)
 
 _FILTERS = ("name", "id", "label", "node.label", "role", "membership")
 _ROLES = tuple(role.api_name for role in Role)
@@ -96,10 +102,12 @@ class NodesApi:
         """Report the tasks that are leaving a node, from one consistent cluster state.
 
         ?follow= has the comma-separated names of services whose slots without a running task are `unserved`.
+        `stranded` services have lost their last task. The requests to `held` ones wait for a task at `time`.
         """
         state = await self._context.control().read_state()
         node = lookup.node(state, request.match_info["id"])
         followed = dict.fromkeys(request.query.get("follow", "").split(","))
+        without_task = vacated(state, node, followed)
         return render.json_response(
             {
                 "id": node.id,
@@ -109,6 +117,9 @@ class NodesApi:
                 "role_pending": node.role.api_name != node.view.role,
                 "tasks": [asdict(item) for item in departures(state, node, self._context.clock.now())],
                 "unserved": list(map(asdict, unserved_slots(state, followed))),
+                "stranded": [one.name for one in without_task if is_stranded(state, one)],
+                "held": held_services(state, without_task),
+                "time": self._context.clock.now() / 1e9,
             }
         )
 

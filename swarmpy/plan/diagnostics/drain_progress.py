@@ -1,20 +1,23 @@
 """Progress of a node update: the tasks that have yet to leave the node, and their replacements."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
 from swarmpy.model.lifecycle import TaskState, holds_resources
-from swarmpy.model.objects import Node, Task
+from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.reasons import DepartureReason
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.diagnostics import node_waits
 from swarmpy.plan.diagnostics.explain import task_report
+from swarmpy.plan.lookup.needs import routed_in_front
+from swarmpy.plan.network.gaps import gap_tasks
 from swarmpy.plan.nodes.status import is_reachable, is_usable
 from swarmpy.plan.orchestrator import drainer, moves
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.failures import describe_cause, failure_message, is_failure
+from swarmpy.plan.orchestrator.probe_history import last_to_run
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, service_slots, with_state
 from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT
 from swarmpy.plan.volume_lifecycle.notes import describe_move
@@ -105,6 +108,47 @@ def unserved_slots(state: ClusterState, names: Iterable[str]) -> list[Departure]
                 left = with_state(last, state.at, TaskState.SHUTDOWN, "")
                 found.append(_departure(state, slot, left, slot.live[-1] if slot.live else last))
     return found
+
+
+def vacated(state: ClusterState, node: Node, followed: Collection[str]) -> list[Service]:
+    """Return the services that no task serves since theirs on the node was told to stop.
+
+    One of the `followed` names also counts if its history no longer has a task that ran.
+    """
+    ids = {task.service_id for task in state.tasks_on(node.id)}
+    ids |= {service.id for service in filter(None, map(state.service_named, followed))}
+    found = []
+    for service in filter(None, map(state.services.get, ids)):
+        tasks = list(state.tasks_of(service.id))
+        is_served = any(task.kept or task.desired is task.status.state is TaskState.RUNNING for task in tasks)
+        if is_served or service.view.is_job or service.view.is_scaled_to_zero:
+            continue
+        last = last_to_run(tasks)
+        if last is None:
+            has_left = service.name in followed
+        else:
+            was_stopped = last.status.state in (TaskState.RUNNING, TaskState.SHUTDOWN) or is_evicted(last)
+            has_left = was_stopped and last.node_id == node.id
+        if has_left:
+            found.append(service)
+    return sorted(found, key=lambda service: service.name)
+
+
+def is_stranded(state: ClusterState, service: Service) -> bool:
+    """Return whether no task of the service is on its way to running on any node."""
+    live = (task for task in state.tasks_of(service.id) if task.desired <= TaskState.RUNNING)
+    return not any(TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING for task in live)
+
+
+def held_services(state: ClusterState, services: Iterable[Service]) -> list[str]:
+    """Return the names of the routed services whose requests wait for these `vacated` ones."""
+    names = set()
+    for service in services:
+        if service.view.routes:
+            names.add(service.name)
+        if gap_tasks(state, service.id):
+            names |= {routed.name for routed in routed_in_front(state, service)}
+    return sorted(names)
 
 
 def _with_node_wait(departure: Departure, wait: node_waits.NodeWait) -> Departure:

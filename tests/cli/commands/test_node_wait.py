@@ -1,5 +1,7 @@
 """How `node update --wait` ends, given the daemon's successive progress reports."""
 
+import json
+from contextlib import nullcontext
 from itertools import count
 
 import pytest
@@ -7,6 +9,7 @@ import pytest
 from swarmpy.cli.commands.node.progress import wait_for_node
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import ApiError
+from swarmpy.model.streams.access_log import CLIENT_LEFT, HELD_TOO_LONG
 
 MOVING = {"name": "web.1", "left": False, "replacement": "", "detail": "waiting for its turn"}
 REPORT = {"name": "w1", "state": "ready", "availability": "drain", "role_pending": False, "tasks": [MOVING]}
@@ -77,3 +80,31 @@ def test_wait_fails_if_a_task_stays():
         CommandError, match=r"web\.1 cannot leave node w1, and keeps running there: .*no access"
     ):
         wait_for_node(Replies(REPORT | {"tasks": [stays]}), "id", "drain")
+
+
+def test_wait_fails_if_a_service_is_left_without_a_task():
+    stranded = replaced("pending") | {"stranded": ["web"]}
+    with pytest.raises(CommandError, match=r"service web has no task left(?s:.*)--availability active w1"):
+        wait_for_node(Replies(stranded, stranded), "id", "drain", count(step=6).__next__)
+    wait_for_node(Replies(stranded | {"tasks": [], "availability": "active"}), "id", "active")
+
+
+@pytest.mark.parametrize(
+    ("status", "duration", "task", "reason", "fails"),
+    [
+        (200, 9000, "t2", "", False),
+        (500, 20, "t2", "", False),
+        (None, 200, "", CLIENT_LEFT, False),
+        (503, 30000, "", HELD_TOO_LONG, True),
+        (502, 30000, "t2", "", True),
+        (400, 5000, "", CLIENT_LEFT, True),
+    ],
+)
+def test_wait_fails_if_a_held_request_does(status, duration, task, reason, fails):
+    entry = {"status": status, "duration_ms": duration, "task": task, "reason": reason}
+    line = json.dumps(entry | {"node": "n", "time": "t", "request_id": "r"}).encode() + b"\n"
+    gap = [replaced("starting") | {"held": ["web"], "time": seconds} for seconds in (100, 103)]
+    replies = Replies(*gap, REPORT | {"tasks": []})
+    replies.stream = lambda _path, query: [line] if query == {"ref": "web", "since": "99.000"} else []
+    with pytest.raises(CommandError, match=r"^1 held request to service web") if fails else nullcontext():
+        wait_for_node(replies, "id", "drain")

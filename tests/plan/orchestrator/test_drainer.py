@@ -7,10 +7,11 @@ import pytest
 from swarmpy.model.commands import UpdateNode
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.plan.admission import node as admission
-from swarmpy.plan.diagnostics.drain_progress import departures
+from swarmpy.plan.diagnostics.drain_progress import departures, is_stranded, vacated
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.orchestrator import moves
-from tests.plan.harness import PlanHarness, make_node, spec
+from swarmpy.state.changes import Put
+from tests.plan.harness import PlanHarness, make_cluster, make_node, spec
 from tests.plan.orchestrator.moves import (
     ORDERS,
     ZONE,
@@ -184,3 +185,20 @@ def test_progress_says_what_a_replacement_waits_for():
     stage.report(stopping, TaskState.SHUTDOWN)
     [moved] = [item for item in departures(stage.state, stage.state.nodes["node-w1"]) if item.left]
     assert moved.waits[0].startswith("about to start on node")
+
+
+@pytest.mark.parametrize("history", [5, 0])
+def test_a_service_is_stranded_once_its_last_task_has_stopped(history):
+    stage, key = started(web("stop-first", 2), spare=False)
+    stage.put(Put(make_cluster(TaskHistoryRetentionLimit=history)))
+
+    def stranded(name):
+        services = vacated(stage.state, stage.state.nodes[f"node-{name}"], ["web"])
+        return [one.id for one in services if is_stranded(stage.state, one)]
+
+    drain(stage, "w1")
+    wait(stage, 45)
+    assert not stranded("w1")
+    drain(stage, "w2")
+    wait(stage, 45)
+    assert stranded("w2") == [key]

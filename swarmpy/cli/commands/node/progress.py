@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from swarmpy.cli.commands.node.held_requests import HeldRequests
 from swarmpy.cli.commands.propagation import wait_for_nodes
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import warn
@@ -18,6 +19,8 @@ MAX_FOLLOWED_SERVICES = 100
 """The number of services that one poll names, which keeps its URL short enough."""
 PLACEMENT_TIMEOUT, START_TIMEOUT = 2.0, 60.0
 """Seconds that the replacements get, once the node is empty, to be assigned to a node and to run."""
+LAST_TASK_TIMEOUT = 10.0
+"""The first of these for a service's last task. It is longer, because the command then fails."""
 
 
 def wait_for_node(
@@ -26,10 +29,20 @@ def wait_for_node(
     """Wait until the node has its requested role and no task is left that must leave it, and then for a
     limited time until the replacements run. Warns of those that have nowhere to go.
 
-    Raises CommandError if a task cannot leave or its replacement does not run, if the node goes down first,
-    or if its availability no longer is `availability`.
+    Raises CommandError if a task cannot leave or its replacement does not run, if a service is left without a
+    task, if held requests fail, if the node goes down first, or if its availability no longer is
+    `availability`.
     """
-    status = _poll(client, node_id, {"tasks": []})
+    requests = HeldRequests(client)
+
+    def poll(previous: dict[str, Any]) -> Any:
+        current = _poll(client, node_id, previous)
+        if availability == "drain" or previous["tasks"] or current["tasks"]:
+            requests.observe(current)
+            return current
+        return current | {"stranded": []}  # by an earlier change
+
+    status = poll({"tasks": []})
     plain = not sys.stdout.isatty() or len(status["tasks"]) > MAX_PROGRESS_BARS
     writer = ProgressWriter(sys.stdout, plain=plain)
     seen = set[str]()
@@ -37,39 +50,50 @@ def wait_for_node(
         while _show(writer, status, seen):
             _check(status, availability)
             time.sleep(POLL_INTERVAL)
-            status = _poll(client, node_id, status)
+            status = poll(status)
         emptied_at = now()
-        while now() - emptied_at < max(map(_timeout, status["tasks"]), default=0):
+        while now() - emptied_at < _timeout(status):
             time.sleep(POLL_INTERVAL)
-            status = _poll(client, node_id, status)
+            status = poll(status)
             _show(writer, status, seen)
         if seen:
             wait_for_nodes(client, report=writer.report)
     except KeyboardInterrupt:
         writer.print_line("Operation continuing in background.")
         raise
-    _report_remaining(status["tasks"])
+    if failures := [*_remaining_failures(status), *requests.failures()]:
+        raise CommandError("\n".join(map(escape_control, failures)))
 
 
-def _report_remaining(tasks: list[dict[str, Any]]) -> None:
-    failures = []
-    for task in tasks:
+def _remaining_failures(status: dict[str, Any]) -> list[str]:
+    """Return a line for each failure, and warn of the replacements that have nowhere to go."""
+    failures = [
+        f"service {name} has no task left: see 'swarmpy explain {name}'"
+        for name in status.get("stranded", ())
+    ]
+    if failures and status["availability"] == "drain":
+        command = f"swarmpy node update --availability active {status['name']}"
+        failures.append(f"To end the drain, run '{command}'")
+    for task in status["tasks"]:
         text = f"task {task['name']} {task['detail']}"
         if _is_unplaced(task):
             warn(escape_control(f"Warning: {text}"))
         else:
             text += f", and is not running after {START_TIMEOUT:g} s: {'; '.join(task.get('waits', ()))}"
-            failures.append(escape_control(text.removesuffix(": ")))
-    if failures:
-        raise CommandError("\n".join(failures))
+            failures.append(text.removesuffix(": "))
+    return failures
 
 
 def _is_unplaced(task: dict[str, Any]) -> bool:
     return task["replacement"] in ("", "new", "pending")
 
 
-def _timeout(task: dict[str, Any]) -> float:
-    return PLACEMENT_TIMEOUT if _is_unplaced(task) else START_TIMEOUT
+def _timeout(status: dict[str, Any]) -> float:
+    if not status["tasks"]:
+        return 0
+    if not all(map(_is_unplaced, status["tasks"])):
+        return START_TIMEOUT
+    return LAST_TASK_TIMEOUT if status.get("stranded") else PLACEMENT_TIMEOUT
 
 
 def _poll(client: Client, node_id: str, previous: dict[str, Any]) -> Any:
