@@ -1,37 +1,13 @@
 """Conflicts with what the hosts use, on a real cluster."""
 
 import json
-import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 import pytest
 
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
+from tests.e2e.host_programs import sshd
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(180)]
-
-LISTENER = """
-import os, signal, socket, sys
-open("/proc/self/comm", "w").write("sshd")
-kept = [socket.create_server(("", int(port))) for port in sys.argv[1:]]
-if pid := os.fork():
-    print(pid)
-else:
-    os.setsid()
-    os.closerange(0, 3)
-    signal.pause()
-"""
-
-
-@contextmanager
-def sshd(cluster: Cluster, node: str, *ports: str) -> Iterator[None]:
-    """Run a program named sshd that listens on a node."""
-    pid = cluster.exec_on(node, sys.executable, "-c", LISTENER, *ports).stdout.strip()
-    try:
-        yield
-    finally:
-        cluster.exec_on(node, "sh", "-c", f"kill {pid}")
 
 
 def findings(cluster: Cluster, kind: str) -> str:
@@ -41,8 +17,8 @@ def findings(cluster: Cluster, kind: str) -> str:
 
 
 def create(cluster: Cluster, name: str, *args: str) -> str:
-    """Create a service and return the warnings."""
-    return cluster.swarmpy("service", "create", "-d", "--name", name, *args, WEB_1).stderr
+    """Create a service with Docker's CLI, which is refused no port, and return the warnings."""
+    return cluster.docker("service", "create", "-d", "--name", name, *args, WEB_1).stderr
 
 
 @pytest.mark.full

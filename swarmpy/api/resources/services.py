@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from aiohttp import web
 from msgspec.structs import replace
 
-from swarmpy.api import filters, lookup, name_generator, render
+from swarmpy.api import filters, host_ports, lookup, name_generator, render
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
@@ -17,6 +17,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, normalize_keys, service_view
 from swarmpy.plan.access.roles import DEPLOY, READ
+from swarmpy.plan.network.host_conflicts import takeover_error
 from swarmpy.plan.orchestrator.update_failures import failure_action
 from swarmpy.plan.releases import history
 from swarmpy.ports.audit import current_caller
@@ -84,6 +85,7 @@ class ServicesApi:
             auth=body.registry_auth(request),
             fallback_name=name_generator.generate(self._context.entropy),
         )
+        await self._check_host_ports(request, command)
         result_id, warnings = await self._submit_spec(command)
         payload: render.Json = {"ID": result_id}
         if warnings:
@@ -110,8 +112,23 @@ class ServicesApi:
             auth_from=auth_from,
             rollback="previous" if rollback == "previous" else "",
         )
+        if not command.rollback:
+            await self._check_host_ports(request, command)
         _, warnings = await self._submit_spec(command)
         return render.json_response({"Warnings": warnings or None})
+
+    async def _check_host_ports(self, request: web.Request, command: _SpecCommand) -> None:
+        """With ?refuse_used_ports=1, refuse to take a port from a node's program. Swarm's clients expect that
+        to work, so they only get a warning.
+        """
+        if not body.strict_flag(request, "refuse_used_ports"):
+            return
+        spec = service_view(command.spec)
+        state = await host_ports.settled_state(self._context.unfiltered_control(), [spec])
+        if error := takeover_error(state, spec):
+            # Only those who may publish the port learn what listens there.
+            admit_step(self._context.rules(), state.at, state, command, restricted_user())
+            raise error
 
     async def _submit_spec(self, command: _SpecCommand) -> tuple[str, tuple[str, ...]]:
         """Return the service's ID and the warnings. Volumes are looked for before a task can create them."""

@@ -7,12 +7,15 @@ in version 0.1.0, has no conflicts and may have any address.
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
+from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import ADDRESS
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network import addressing
 from swarmpy.model.network.host_usage import HostPort, HostUsage
 from swarmpy.model.objects import Network, Node, Service
-from swarmpy.model.specs import Port
+from swarmpy.model.specs import Port, ServiceSpec
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.network import host_usage
 from swarmpy.plan.nodes.eligibility import ineligible_reason
@@ -59,6 +62,42 @@ def service_warnings(state: ClusterState, old: Service | None, new: Service) -> 
     return messages(port_conflicts(state, hosts_of(state), new, added)) if added else []
 
 
+def takeover_error(state: ClusterState, spec: ServiceSpec) -> FailedPrecondition | None:
+    """Return the refusal of a spec for which the routing mesh would begin to take a program's connections.
+
+    A port with `mode=host` takes none, since the Engine cannot bind it.
+    """
+    for wanted in spec.ports:
+        if not wanted.published_port or wanted.publish_mode == "host":
+            continue
+        port = replace(wanted, protocol=wanted.protocol.lower() or "tcp")
+        users = _users(hosts_of(state), port, mesh_has_ipv6=_mesh_has_ipv6(state))
+        if users and not _is_in_mesh(state, port):
+            programs = ", and by ".join(f"{owner} on {_format_nodes(nodes)}" for owner, nodes in users)
+            return FailedPrecondition(
+                f"port {port.published_port}/{port.protocol} is used by {programs}, which would get no more "
+                "connections: stop that program, publish another port, or give each its own address with "
+                "the port's host_ip"
+            )
+    return None
+
+
+def _is_in_mesh(state: ClusterState, port: Port) -> bool:
+    """Return whether the mesh takes the port's connections already, for whichever service."""
+    return any(
+        (other.published_port, other.protocol) == (port.published_port, port.protocol)
+        and other.publish_mode != "host"
+        and (_is_wildcard(other.host_ip) or other.host_ip == port.host_ip)
+        for service in state.services
+        for other in (*service.ports, *service.requested.ports)
+    )
+
+
+def _mesh_has_ipv6(state: ClusterState) -> bool:
+    ingress = state.ingress_network()
+    return ingress is None or any(":" in subnet.subnet for subnet in ingress.subnets)
+
+
 def service_conflicts(state: ClusterState, service: Service) -> list[Conflict]:
     """Return the conflicts of a service's published ports and of its networks."""
     hosts = hosts_of(state)
@@ -83,7 +122,7 @@ def port_conflicts(
             and not any(_may_have(usage, port.host_ip) for _, usage in candidates)
         ):
             yield _missing_address(service, port, everywhere=len(candidates) == len(hosts))
-        for owner, nodes in _users(candidates, port):
+        for owner, nodes in _users(candidates, port, mesh_has_ipv6=_mesh_has_ipv6(state)):
             yield _port_in_use(state, service, port, owner, nodes)
 
 
@@ -106,11 +145,13 @@ def listener_conflict(hosts: Hosts, number: int) -> str:
     return next((f"used by {owner} on {_format_nodes(nodes)}" for owner, nodes in users), "")
 
 
-def _users(hosts: Hosts, port: Port) -> list[tuple[str, list[Node]]]:
+def _users(hosts: Hosts, port: Port, *, mesh_has_ipv6: bool = True) -> list[tuple[str, list[Node]]]:
     """Return each program that uses the port, with its nodes."""
     users: dict[str, list[Node]] = {}
+    takes_ipv6 = mesh_has_ipv6 or port.publish_mode == "host"
     for node, usage in hosts:
-        for owner in {_describe(used) for used in usage.ports if _collides(port, used, usage)}:
+        reached = (used for used in usage.ports if takes_ipv6 or ":" not in used.address)
+        for owner in {_describe(used) for used in reached if _collides(port, used, usage)}:
             users.setdefault(owner, []).append(node)
     return sorted(users.items())
 

@@ -18,9 +18,11 @@ from swarmpy.model.network.host_usage import (
     HostUsage,
 )
 from swarmpy.model.objects import NodeDescription
+from swarmpy.model.specs import service_view
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network import diagnostics, host_conflicts
+from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 from tests.plan.harness import START, PlanHarness, make_cluster, make_node, spec
 
@@ -98,6 +100,54 @@ def test_explicit_port_warns_with_node_and_owner(bound: str, port: dict[str, Any
     warnings = publish(cluster(HostPort(2222, 2222, "tcp", bound, "program sshd")), **port)
     assert bool(warnings) == conflict
     assert ("program sshd" in warnings and "on node w1:" in warnings) == conflict
+
+
+def refusal(harness: PlanHarness, **port: Any) -> str:
+    view = service_view(web({"PublishedPort": 2222, **port}))
+    return str(host_conflicts.takeover_error(harness.state, view) or "")
+
+
+@pytest.mark.parametrize(
+    ("bound", "port", "refused"),
+    [
+        ("", {}, True),
+        ("", {"Protocol": ""}, True),
+        ("", {"Protocol": "udp"}, False),
+        ("", {"PublishedPort": 0}, False),
+        ("", {"PublishMode": "host"}, False),
+        ("192.0.2.1", {"HostIP": "eth0"}, True),
+        ("192.0.2.1", {"HostIP": "eth1"}, False),
+        ("127.0.0.53", {}, False),
+        ("2001:db8::1", {}, True),
+    ],
+)
+def test_a_port_is_refused_if_a_program_would_lose_connections(bound, port, refused):
+    error = refusal(cluster(HostPort(2222, 2222, "tcp", bound, "program sshd")), **port)
+    assert all(word in error for word in ("sshd", "node w1", "host_ip")) if refused else not error
+
+
+def test_a_mesh_without_ipv6_takes_nothing_from_a_program_on_an_ipv6_address():
+    harness = cluster(HostPort(2222, 2222, "tcp", "2001:db8::1", "program sshd"))
+    ingress = harness.state.ingress_network()
+    harness.put(Put(replace(ingress, subnets=ingress.subnets[:1])))
+    assert not refusal(harness)
+
+
+@pytest.mark.parametrize(
+    ("published", "wanted", "refused"),
+    [
+        ({}, {"TargetPort": 81}, False),
+        ({}, {"HostIP": "eth0"}, False),
+        ({"HostIP": "eth0"}, {"HostIP": "eth0"}, False),
+        ({"HostIP": "eth1"}, {}, True),
+        ({"Protocol": "udp"}, {}, True),
+        ({"PublishMode": "host", "only_on": "w2"}, {}, True),
+    ],
+)
+def test_only_what_the_mesh_does_not_take_yet_is_refused(published, wanted, refused):
+    harness = cluster(SSHD)
+    publish(harness, **published)
+    assert bool(refusal(harness, **wanted)) == refused
 
 
 def test_update_and_rollback_warn_only_about_added_ports() -> None:

@@ -18,7 +18,11 @@ from swarmpy.model.syntax.grammar import merge_capabilities
 from swarmpy.model.text import TextError, decode_text
 lazy from swarmpy.cli.commands.service.image_registry import resolve_image
 lazy from swarmpy.cli.commands.service.networks import resolve_attachments
-lazy from swarmpy.cli.commands.service.waiting.port_conflicts import publishes_ports, warn_of_late_conflicts
+lazy from swarmpy.cli.commands.service.waiting.port_conflicts import (
+    port_query,
+    publishes_ports,
+    warn_of_late_conflicts,
+)
 lazy from swarmpy.cli.commands.service.waiting.progress import wait_for_service
 lazy from swarmpy.cli.credentials import auth_header
 
@@ -48,7 +52,7 @@ def create(parsed: ParsedArgs) -> int:
         auth = auth_header(parsed.args[0])
     resolve_image(client, spec, auth, query_registry=not parsed.get_bool("no-resolve-image"))
     headers = {"X-Registry-Auth": auth} if auth else None
-    response = client.call("POST", "/services/create", spec, headers=headers)
+    response = client.call("POST", "/services/create", spec, query=port_query(spec), headers=headers)
     warnings = response.get("Warnings") or []
     for warning in warnings:
         warn(warning)

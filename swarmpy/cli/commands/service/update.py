@@ -23,6 +23,7 @@ from swarmpy.cli.commands.service.spec import (
     set_field,
 )
 from swarmpy.cli.commands.service.waiting.port_conflicts import (
+    port_query,
     publishes_ports,
     read_conflicts,
     warn_of_late_conflicts,
@@ -91,7 +92,7 @@ def update(parsed: ParsedArgs) -> int:
     waits = not parsed.get_bool("detach")
     watched = [service["ID"]] if waits and publishes_ports(service["Spec"]) else []
     known = read_conflicts(client, watched)
-    known += send_update(client, service, query, headers)
+    known += send_update(client, service, query | port_query(service["Spec"]), headers)
     if parsed.has("image") and not service.get("JobStatus"):
         _warn_if_image_is_stale(before, service["Spec"])
     echo(reference)

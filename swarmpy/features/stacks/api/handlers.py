@@ -9,7 +9,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from aiohttp import web
 
-from swarmpy.api import render
+from swarmpy.api import host_ports, render
 from swarmpy.api import request as body
 from swarmpy.api.audit import UNAUDITED, audit, skip_default_line
 from swarmpy.api.context import ApiContext, restricted_user, shielded
@@ -169,7 +169,7 @@ class StacksApi:
         survey = await nodes.survey(
             control, await control.read_state(), stack, self._context.local.view().node_id
         )
-        state = await control.read_state()
+        state = await host_ports.settled_state(control, [service_view(text) for text, _ in stack.services])
         if last := history.last_deployment(state, stack.name):
             stack = replace(stack, known_keys=frozenset(last.optional_keys))
         applied: list[stacks.Step] = []

@@ -1,4 +1,4 @@
-"""Warnings for conflicts with the hosts' ports that become known while a command waits.
+"""Conflicts with the hosts' ports: refused if they are known, and warned of if they appear during a wait.
 
 Nodes report their ports every few seconds, so the daemon's reply to a change misses a program that has only
 just begun to listen.
@@ -17,6 +17,11 @@ from swarmpy.client.api import Client
 def publishes_ports(spec: dict[str, Any]) -> bool:
     """Return whether the service spec publishes a port."""
     return bool((spec.get("EndpointSpec") or {}).get("Ports"))
+
+
+def port_query(spec: dict[str, Any]) -> dict[str, str]:
+    """Return the parameters that have the spec refused if a new port is one of a node's program."""
+    return {"refuse_used_ports": "1"} if publishes_ports(spec) else {}
 
 
 def read_conflicts(client: Client, ids: Collection[str]) -> list[str]:

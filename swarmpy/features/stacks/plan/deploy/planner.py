@@ -15,6 +15,7 @@ from swarmpy.plan.admission.network import without_removed
 from swarmpy.plan.admission.volume import departures
 from swarmpy.plan.declaration import AdmitStep
 from swarmpy.plan.lookup.stacks import owned
+from swarmpy.plan.network.host_conflicts import takeover_error
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes.affinity import contested_volumes
 from swarmpy.state.cluster_state import ClusterState
@@ -54,6 +55,8 @@ def _plan(
     for file in stack.files:
         files.ensure(draft, file, names)
     services.deploy(draft, bound.placements)
+    if not stack.exact_files:
+        _check_host_ports(state, stack)
     if orphans and not stack.exact_files:
         _check_data_stays(state, draft, orphans)
     files.prune(draft, state)
@@ -64,6 +67,13 @@ def _plan(
             message = "is no longer in the file and keeps running: --prune removes it"
             draft.add(Step("service", service.name, "leave", service.id, remaining=(message,)))
     return draft.steps
+
+
+def _check_host_ports(before: ClusterState, stack: Stack) -> None:
+    """Refuse to take a port from a program of a node."""
+    for spec in (service_view(text) for text, _ in stack.services):
+        if error := takeover_error(before, spec):
+            raise StackError("service", spec.name, error)
 
 
 def _check_data_stays(before: ClusterState, draft: Draft, orphans: list[Service]) -> None:
