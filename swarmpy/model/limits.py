@@ -31,6 +31,8 @@ MIN_FAILING_SECONDS = 30
 """A deployment has failed once a service's tasks have failed that often over this long. Services often crash
 a few times while their database starts.
 """
+MAX_START_SECONDS = 1800
+"""How long a volume's only writer may take to start, because it may be recovering or migrating its data."""
 UNHEALTHY_TIMEOUT = 300
 """Seconds after which a deployment fails for a task that is left running but has never been healthy."""
 PENDING_TIMEOUT = 60

@@ -78,6 +78,8 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether it fails if it never listens, because the task that it replaces still serves."""
     keeps_unhealthy: bool = False
     """Whether the node only reports a failing health check. Otherwise it stops the container."""
+    may_migrate: bool = False
+    """Whether its start gets more time while it works; see `plan.agent.tasks.migration`."""
 
     @property
     def name(self) -> str:

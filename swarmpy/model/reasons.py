@@ -9,6 +9,7 @@ class ProblemReason(StrEnum):
     OTHER = ""
     FAILING = "failing"
     UNHEALTHY = "unhealthy"
+    SLOW_START = "slow-start"
     LAST_RUN_FAILED = "last-run-failed"
     # What the loss of nodes would do:
     LOSES_QUORUM = "loses-quorum"

@@ -23,6 +23,7 @@ CLEAN_EXIT = "exit code 0"
 START_PERIOD_ADVICE = "if the start needs longer, set the health check's start_period"
 MISSING_SOURCE = "bind source path does not exist"
 """How the Engine rejects a task whose bind source its node lacks."""
+_SLOW_START = "it may be migrating its data, and "
 _WAITING = "waiting for"
 _DUPLICATE = "a copy of this node at "
 OUT_OF_MEMORY = "out of memory"
@@ -98,6 +99,16 @@ def traffic_verdict(message: str) -> str:
 def starting_note(message: str) -> str:
     """Return what a starting task waits for according to its status message, or ""."""
     return message.partition(": ")[2]
+
+
+def slow_start_note(wait: str) -> str:
+    """Return the `starting_note` of a task that has missed a limit of its start, and is left running."""
+    return _SLOW_START + wait
+
+
+def is_slow_start(message: str) -> bool:
+    """Return whether a task's status message has a `slow_start_note`."""
+    return starting_note(message).startswith(_SLOW_START)
 
 
 def duplicate_notice(address: str, outcome: str) -> str:

@@ -23,8 +23,16 @@ class HostSocket:
     container_id: str = ""
 
 
+@dataclass(frozen=True, slots=True)
+class Activity:
+    """What a container's processes have used since its start."""
+
+    cpu_seconds: float
+    disk_bytes: int
+
+
 class Sockets(Protocol):
-    """Finds the ports that containers and the host listen on, and the node's addresses and routes."""
+    """Finds what containers and the host listen on and do, and the node's addresses and routes."""
 
     async def listening_ports(
         self, ports_by_pid: Mapping[int, frozenset[int]]
@@ -40,6 +48,9 @@ class Sockets(Protocol):
         """Return the number of TCP ports with a non-loopback listener in the process's namespace, plus 1 if
         any Unix socket listens on a path. Return None if the namespace cannot be read.
         """
+
+    async def activity(self, pid: int) -> Activity | None:
+        """Return the totals of the process and its descendants, or None if they cannot be read."""
 
     async def probe(self, pid: int, probe: Probe) -> Answer:
         """Send an HTTP request from the process's namespace, and wait for its status without a timeout."""

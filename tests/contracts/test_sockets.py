@@ -334,3 +334,30 @@ def test_host_routes_of_all_tables_are_read(program: Program) -> None:
         HostRoute("10.1.0.0/16", "lo"),
         HostRoute("10.2.0.0/16", "lo"),
     }
+
+
+WORKER = """
+import os, sys, time
+if os.fork():
+    os.wait()
+    print("done", flush=True)
+    sys.stdin.read()
+elif os.fork():
+    os.wait()
+else:
+    while time.process_time() < 0.1:
+        pass
+    print("done", flush=True)
+    sys.stdin.readline()
+"""
+
+
+async def test_activity_includes_descendants_whether_they_run_or_have_ended() -> None:
+    command = [sys.executable, "-c", WORKER]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process:
+        for _ in range(2):
+            process.stdout.readline()
+            found = await ProcSockets().activity(process.pid)
+            assert found.cpu_seconds >= 0.08
+            process.stdin.write(b"\n")
+    assert await ProcSockets().activity(process.pid) is None

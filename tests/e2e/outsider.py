@@ -45,8 +45,8 @@ class Outsider:
         assert done.returncode == code, f"{words}: {done.stdout}{done.stderr}"
         return done
 
-    def swarmpy(self, *words: str, code: int = 0, stdin: str = "") -> CommandResult:
-        return self.run(*SWARMPY, *words, code=code, stdin=stdin)
+    def swarmpy(self, *words: str, code: int = 0, stdin: str = "", seconds: float = 60) -> CommandResult:
+        return self.run(*SWARMPY, *words, code=code, stdin=stdin, seconds=seconds)
 
     @contextmanager
     def following(self, *words: str) -> Iterator[str]:

@@ -15,10 +15,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
-from swarmpy.adapters.linux import host_usage, http_probe, ip_config
+from swarmpy.adapters.linux import activity, host_usage, http_probe, ip_config
 from swarmpy.model.network.host_usage import HostAddress, HostRoute
 from swarmpy.model.route_probes import NOT_ASKED, Answer, Probe
-from swarmpy.ports import HostSocket, NetworkError
+from swarmpy.ports import Activity, HostSocket, NetworkError
 
 TABLES = ("tcp", "tcp6")
 _LISTEN = b"0A"
@@ -48,6 +48,13 @@ class ProcSockets:
         """See `Sockets.count_listeners`."""
         try:
             return await asyncio.to_thread(_count_listeners, pid)
+        except OSError:
+            return None
+
+    async def activity(self, pid: int) -> Activity | None:
+        """See `Sockets.activity`."""
+        try:
+            return await asyncio.to_thread(activity.read, pid)
         except OSError:
             return None
 

@@ -20,6 +20,7 @@ from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.observed import created_container, running_sandboxes, to_container
 from swarmpy.agent.poll_interval import Throttle
+from swarmpy.agent.tasks.activity import ActivityMonitor
 from swarmpy.agent.tasks.answers import AnswerMonitor
 from swarmpy.agent.tasks.completion import CompletionMonitor
 from swarmpy.agent.tasks.early_checks import EarlyChecks
@@ -34,6 +35,7 @@ from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import Assignments, ManagerPeer, Payload, Payloads
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
+from swarmpy.plan.agent.tasks import migration
 from swarmpy.plan.agent.tasks import reconcile as p
 from swarmpy.plan.agent.tasks.answers import AwaitAnswer
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL
@@ -199,6 +201,7 @@ class Worker:
         self._answers = AnswerMonitor(sockets, trigger.wake)
         self._listeners = ListenerMonitor(sockets, trigger.wake)
         self._checks = EarlyChecks(engine, sockets, trigger.wake)
+        self._activity = ActivityMonitor(sockets)
         self._image_volumes = ImageVolumeMonitor(volumes, self.tasks, trigger.wake)
 
     @property
@@ -383,6 +386,8 @@ class Worker:
         self._network.containers_polled(started)
         self.polled.set()
         self.polled = asyncio.Event()
+        watched = {key for key, local in self.tasks.items() if migration.is_candidate(local)}
+        await self._activity.update(one for one in self._containers if one.task_id in watched)
 
     async def _watch_hung_engine(self) -> None:
         """Treat a listing that does not return as an outage, until cancelled."""
@@ -432,7 +437,7 @@ class Worker:
     def _annotate(self, one: Container) -> Container:
         """Return the container with its current network and socket state."""
         one = self._listeners.annotate(self._answers.annotate(self.readiness.annotate(one)))
-        one = self._checks.annotate(one)
+        one = self._activity.annotate(self._checks.annotate(one))
         if not self._has_networks(one.task_id):
             return one
         return replace(

@@ -18,7 +18,7 @@ from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.diagnostics import node_waits, release_outcome
 from swarmpy.plan.diagnostics.outages import outage_of
-from swarmpy.plan.diagnostics.unhealthy import hung_start
+from swarmpy.plan.diagnostics.unhealthy import hung_start, slow_start
 from swarmpy.plan.lookup.stacks import judged_with
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.failures import find_failing, log_task, open_failures, update_failures
@@ -174,6 +174,7 @@ def _progress(now: int, state: ClusterState, service: Service) -> render.Json:
         "pending": next((task.status.err for task in pending if task.desired <= TaskState.RUNNING), ""),
         "starting": next(filter(None, map(reported_wait, state.tasks_of(service.id))), ""),
         "hung_start": hung_start(state, service),
+        "slow_start": slow_start(state, service),
         "failing": msgspec.to_builtins(find_failing(now, state, service, slots)),
         "failures": [
             {

@@ -16,7 +16,7 @@ from swarmpy.model.specs import endpoint_view, template_view
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.dependencies.holds import is_awaited
 from swarmpy.plan.network.gaps import NO_DUTIES, ListenerDuties, listener_duties
-from swarmpy.plan.orchestrator.health import is_left_to_leader
+from swarmpy.plan.orchestrator.health import is_left_to_leader, may_migrate
 from swarmpy.plan.volumes import checkpoints, replicas
 from swarmpy.plan.volumes.missing import expected_volumes
 from swarmpy.plan.volumes.shared import guarded_volumes
@@ -69,6 +69,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         awaited=service is not None and task.status.state < TaskState.RUNNING and is_awaited(state, service),
         expected_answers=_expected_answers(state, service, task),
         keeps_unhealthy=is_left_to_leader(state, service, task),
+        may_migrate=may_migrate(state, service, task),
     )
 
 
@@ -236,4 +237,4 @@ def _duties_of(task: m.AssignedTask) -> tuple[bool, int | None, bool]:
 
 def _significant_fields(task: m.AssignedTask) -> tuple[object, ...]:
     spec = (task.template, task.auth, task.endpoint, task.networks, task.service_labels)
-    return task.desired, task.keeps_unhealthy, spec
+    return task.desired, task.keeps_unhealthy, task.may_migrate, spec

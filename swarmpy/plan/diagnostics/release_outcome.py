@@ -120,6 +120,8 @@ def _judge_service(
         return Verdict("failed", text, is_rolling_back=phase == ROLLBACK_STARTED)
     if problem:
         return Verdict("failed", problem + _advice(state, service))
+    if slow := unhealthy.slow_start(state, service):
+        return Verdict("running", slow)
     verdict = _judge_conversion(now, state, release, service)
     return verdict or _judge_tasks(now, state, release, service, counts, failing)
 

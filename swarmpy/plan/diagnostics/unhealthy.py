@@ -1,11 +1,14 @@
-"""What is said about the tasks that fail their health check and have been left running."""
+"""What is said about the tasks that have been left running although they are unhealthy or slow to start."""
 
 from collections.abc import Iterator
 
+from swarmpy.model import status_text
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.limits import MAX_START_SECONDS
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.status_text import START_PERIOD_ADVICE
 from swarmpy.plan.orchestrator import health
+from swarmpy.plan.orchestrator.update_failures import rollback_command
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -43,11 +46,24 @@ def hung_start(state: ClusterState, service: Service) -> str:
     return summary(state, service) if any(task.service_id == service.id for task in starting) else ""
 
 
+def slow_start(state: ClusterState, service: Service) -> str:
+    """Say what a new image that has got more time is awaited for, and how to end that. Otherwise ""."""
+    for task in state.tasks_of(service.id):
+        is_starting = task.status.state is TaskState.STARTING and task.desired is TaskState.RUNNING
+        if is_starting and status_text.is_slow_start(task.status.message):
+            return (
+                f"the new image is slow to start: {status_text.starting_note(task.status.message)}. It gets "
+                f"up to {MAX_START_SECONDS // 60} minutes while it uses CPU or disk. To stop it now, even "
+                f"in the middle of a migration, run '{rollback_command(state, service)}'"
+            )
+    return ""
+
+
 def _subject(tasks: list[Task]) -> str:
     return "1 task has" if len(tasks) == 1 else f"{len(tasks)} tasks have"
 
 
 def health_notes(_now: int, state: ClusterState, service: Service) -> Iterator[str]:
     """Yield the lines for `explain`."""
-    if text := summary(state, service):
+    if text := summary(state, service) or slow_start(state, service):
         yield text

@@ -17,21 +17,24 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from swarmpy.model.images import pushed_id
+from swarmpy.model.labels import BUILT_LABEL
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.limits import MAX_START_SECONDS
 from swarmpy.model.objects import HealthAction, Service, Task, TaskHealth
-from swarmpy.model.specs import SECOND
+from swarmpy.model.specs import SECOND, service_view
 from swarmpy.plan import pause
 from swarmpy.plan.lookup import needs
 from swarmpy.plan.orchestrator.enforcer import evict, is_evicted
 from swarmpy.plan.orchestrator.restart_policy import may_restart
 from swarmpy.plan.orchestrator.slots import service_slots, with_state
-from swarmpy.plan.orchestrator.update_failures import UPDATING, is_updating
+from swarmpy.plan.orchestrator.update_failures import PAUSED, UPDATING, is_updating
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volumes import data
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
-MAX_START = 1800 * SECOND
+MAX_START = MAX_START_SECONDS * SECOND
 """The start allowance of a volume's only writer, and the limit of any other."""
 RESTART_WAIT = 120 * SECOND
 """How long a task must be unhealthy before it is stopped although nothing serves in its place."""
@@ -46,7 +49,8 @@ REPORT_DELAY = 2 * SECOND
 def is_left_to_leader(state: ClusterState, service: Service | None, task: Task) -> bool:
     """Return whether the task's node must leave it running if it is unhealthy.
 
-    A new version in an update or a canary must pass its check, as in Swarm, and so must a job.
+    A new version in an update or a canary must pass its check, as in Swarm, and so must a job. See also
+    `may_migrate`.
     """
     if not _is_enabled(state) or service is None or task.job or task.one_off or task.is_canary:
         return False
@@ -54,6 +58,23 @@ def is_left_to_leader(state: ClusterState, service: Service | None, task: Task) 
     if is_new and service.update is not None and service.update.state == UPDATING:
         return False
     return not task.is_stopped_as_unhealthy
+
+
+def may_migrate(state: ClusterState, service: Service | None, task: Task) -> bool:
+    """Return whether the task runs a registry's image that is new to the data of which it is the only writer.
+
+    Its node then gives its start more time. The author of a built image knows its migrations, and would
+    rather learn at once that a release is broken.
+    """
+    if service is None or service.update is None or service.update.state not in (UPDATING, PAUSED):
+        return False
+    if not _is_enabled(state) or task.job or task.one_off or task.is_canary or not service.previous_spec:
+        return False
+    container = task.view.container
+    if BUILT_LABEL in service.view.labels or pushed_id(container):
+        return False
+    is_new = container.image != service_view(service.previous_spec).task_template.container.image
+    return is_new and is_only_writer(state, service, task)
 
 
 def _is_enabled(state: ClusterState) -> bool:

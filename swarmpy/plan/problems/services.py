@@ -48,6 +48,7 @@ class ServiceHealth:
     """Slots whose task has exited with 0 and is not restarted."""
     failing: str
     unhealthy: str
+    slow_start: str
     pending: str
     volume_wait: str
     stopped: str
@@ -100,6 +101,11 @@ class ServiceHealth:
                 self.failing,
                 ProblemReason.FAILING,
             )
+        return self._without_failure(tone)
+
+    def _without_failure(self, tone: Literal["warn", "bad"]) -> Status:
+        if self.slow_start:
+            return Status(tone, "Slow start", self.slow_start, ProblemReason.SLOW_START)
         if status_text.pending_reason(self.pending) in status_text.VOLUME_REASONS:
             return Status("busy", "Starting", self.pending)
         if self.pending:
@@ -164,6 +170,7 @@ def assess(now: int, state: ClusterState, service: Service) -> ServiceHealth:
         finished=finished,
         failing=failing.summary if failing else "",
         unhealthy=unhealthy.summary(state, service),
+        slow_start=unhealthy.slow_start(state, service),
         pending=next((task.status.err for task in live if task.status.state < TaskState.ASSIGNED), ""),
         volume_wait=next(filter(None, (_volume_wait(state, service, task) for task in live)), ""),
         stopped=_why_stopped(now, tasks, live, counts.total - finished) if is_short else "",
@@ -256,6 +263,8 @@ def service_problems(facts: Facts) -> Iterator[Problem]:
             stack=history.stack_of(service),
             node_id="" if status.reason == ProblemReason.FAILING else lost_on.get(key, ""),
         )
+        if status.reason == ProblemReason.SLOW_START:  # it has lasted for the start's usual limit already
+            problem = replace(problem, delay=0)
         yield with_outage(facts.state, problem, [service])
 
 

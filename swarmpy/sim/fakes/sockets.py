@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 from swarmpy.model.network.host_usage import HostAddress, HostRoute
 from swarmpy.model.route_probes import NOT_ASKED, Answer, Probe
-from swarmpy.ports import HostSocket
+from swarmpy.ports import Activity, HostSocket
 from swarmpy.sim.fakes.dockerd import Dockerd
 
 POLL_LATENCY = (0.0001, 0.002)
@@ -49,6 +49,13 @@ class SimSockets:
             if container.state == "running" and container.pid == pid:
                 times = (container.listens_at, *container.port_listens_at.values())
                 return sum(self.daemon.loop.now >= at for at in times)
+        return None
+
+    async def activity(self, pid: int) -> Activity | None:
+        """Return the container's CPU time. It uses no disk."""
+        for container in self.daemon.all_containers:
+            if container.pid == pid and (counters := container.counters(self.daemon.loop.now)):
+                return Activity(counters.cpu_time / 1e9, 0)
         return None
 
     async def probe(self, pid: int, probe: Probe) -> Answer:

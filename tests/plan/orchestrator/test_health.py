@@ -9,9 +9,11 @@ from msgspec.structs import replace
 
 from swarmpy.cli.commands.service.waiting.stall import StallTimer
 from swarmpy.manager.dispatcher.session import build_assignment
-from swarmpy.model.labels import dependencies
+from swarmpy.model.commands import UpdateService
+from swarmpy.model.labels import BUILT_LABEL, dependencies
 from swarmpy.model.lifecycle import UNHEALTHY, TaskState
 from swarmpy.model.objects import RouteFailure, RouteHealth
+from swarmpy.model.status_text import slow_start_note
 from swarmpy.plan.admission.tasks import apply_status
 from swarmpy.plan.dependencies import conditions
 from swarmpy.plan.diagnostics.explain import explain
@@ -21,7 +23,7 @@ from swarmpy.plan.network.tables import serving_tasks
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.problems.services import assess
 from swarmpy.state.changes import Put
-from tests.plan.harness import SECOND, PlanHarness, make_node, spec
+from tests.plan.harness import SECOND, PlanHarness, make_node, spec, submit
 
 INTERVAL, RETRIES = 5, 5
 OUTPUT = f"{UNHEALTHY}: health check output: pw=hunter2"
@@ -467,3 +469,63 @@ def test_a_command_stops_waiting_for_a_start_that_is_left_running():
     timer = StallTimer()
     assert [timer.observe(status, now, count_failures=False) for now in (0, 299)] == ["", ""]
     assert "start_period; the cluster keeps trying" in timer.observe(status, 300, count_failures=False)
+
+
+def begin_update(site, text, mounts=(VOLUME,)):
+    """Update a service to `text`, and return its ID once the new task is starting."""
+    key = site.deploy(checked("blog", mounts=mounts))
+    site.start_time["blog"] = 600
+    site.update(key, text)
+    site.run(10)
+    return key
+
+
+def may_migrate(site, key):
+    [task] = site.live(key)
+    assert task.status.state is TaskState.STARTING
+    return build_assignment(task, site.state.services[key], site.state).may_migrate
+
+
+def labelled(text, labels):
+    return json.dumps(json.loads(text) | {"Labels": labels})
+
+
+NEW_IMAGE = checked("blog", image="app:2", mounts=[VOLUME])
+
+
+@pytest.mark.parametrize(
+    ("text", "mounts", "settings", "expected"),
+    [
+        (NEW_IMAGE, [VOLUME], {}, True),
+        (checked("blog", image="app:2"), [], {}, False),
+        (checked("blog", mounts=[VOLUME], ForceUpdate=1), [VOLUME], {}, False),
+        (labelled(NEW_IMAGE, {BUILT_LABEL: "true"}), [VOLUME], {}, False),
+        (NEW_IMAGE, [VOLUME], {"health_grace": False}, False),
+    ],
+    ids=["new image", "no data", "same image", "built image", "as in Swarm"],
+)
+def test_only_a_registrys_new_image_on_data_gets_time_to_migrate(text, mounts, settings, expected):
+    site = Site(**settings)
+    assert may_migrate(site, begin_update(site, text, mounts)) is expected
+
+
+def test_a_further_change_does_not_end_the_time_to_migrate():
+    site = Site()
+    key = begin_update(site, NEW_IMAGE)
+    [task] = site.live(key)
+    for team in ("web", "shop"):
+        text = labelled(NEW_IMAGE, {"team": team})
+        submit(site, UpdateService(service=key, version=site.state.services[key].version, spec=text))
+        assigned = build_assignment(task, site.state.services[key], site.state)
+        assert assigned.may_migrate or assigned.keeps_unhealthy
+
+
+def test_a_slow_migration_is_a_problem_that_names_the_way_back():
+    site = Site()
+    key = begin_update(site, NEW_IMAGE)
+    assert assess(site.now, site.state, site.state.services[key]).status.severity is None
+    site._set(*site.live(key), message=f"starting: {slow_start_note('its health check fails')}")
+    status = assess(site.now, site.state, site.state.services[key]).status
+    assert (status.label, status.severity) == ("Slow start", "critical")
+    assert "its health check fails" in status.detail
+    assert "'swarmpy service rollback blog'" in status.detail

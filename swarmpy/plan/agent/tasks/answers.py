@@ -78,6 +78,8 @@ class Verdict:
     error: str = ""
     note: str = ""
     """What it is waiting for, or a warning about a task that is ready."""
+    overdue: AwaitAnswer | None = None
+    """The probe behind `error`, if the task has not answered it, or only that it is not ready."""
 
 
 class ProbedContainer(readiness.StartedContainer, Protocol):
@@ -112,11 +114,14 @@ def judge(assigned: AssignedTask, one: ProbedContainer) -> Verdict:
             timeout - (seen.unchanged if status else seen.elapsed), _limit(assigned) - seen.elapsed
         )
         outcome = describe_answer(probe, seen.answer)
+        wait = AwaitAnswer(assigned.id, one.id, one.pid, probe, remaining, demand)
         if remaining > readiness.CLOCK_TOLERANCE:
-            waits.append(AwaitAnswer(assigned.id, one.id, one.pid, probe, remaining, demand))
+            waits.append(wait)
             waiting = waiting or outcome
         elif demand in (PASS, SUCCEED) or (not status and demand != OPTIONAL):
-            return Verdict(error=f"{outcome} for {timeout:g} s{_advice(route, status)}")
+            error = f"{outcome} for {timeout:g} s{_advice(route, status)}"
+            is_starting = not status or status in NOT_READY
+            return Verdict(error=error, note=outcome, overdue=wait if is_starting else None)
         else:
             warning = warning or f"{outcome} for {timeout:g} s"
     return Verdict(tuple(waits), note=waiting or warning)

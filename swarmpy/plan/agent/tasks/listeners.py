@@ -42,6 +42,8 @@ class Verdict:
     is_waiting: bool = False
     note: str = ""
     error: str = ""
+    is_overdue: bool = False
+    """Whether nothing has listened in time."""
 
 
 def judge(assigned: AssignedTask, one: readiness.StartedContainer, found: Listeners | None) -> Verdict:
@@ -67,9 +69,9 @@ def judge(assigned: AssignedTask, one: readiness.StartedContainer, found: Listen
         return Verdict(polls)
     problem = f"nothing listened within {timeout:g} s, although the task that it replaces did"
     if not assigned.must_listen:
-        return Verdict(polls, note=problem)
+        return Verdict(polls, note=problem, is_overdue=True)
     advice = f"raise the label {readiness.LABEL} if it needs longer, or set it to 0s if it no longer listens"
-    return Verdict(error=f"{problem}: {advice}")
+    return Verdict(error=f"{problem}: {advice}", is_overdue=True)
 
 
 def to_report(assigned: AssignedTask, reported: int | None, found: Listeners | None) -> int | None:

@@ -94,6 +94,8 @@ class Container(msgspec.Struct, frozen=True):
     """What it has answered to readiness probes, by route."""
     stays_up: bool | None = None
     """Whether it has listened or run for a minute; None unless it has been watched since its start."""
+    idle_for: float = 0.0
+    """Seconds for which it has used no CPU or disk. Measured only while it may be migrating its data."""
 
     @property
     def task_id(self) -> str:

@@ -145,16 +145,19 @@ def route_error(assigned: AssignedTask, one: StartedContainer) -> str:
     for route in served_routes(assigned):
         if error := route.port_error(one.exposed_ports):
             return error
-    closed, remaining = missing_ports(assigned, one.health, one.sockets, one.exposed_ports)
-    if remaining:
-        return ""
-    closed = closed & _route_ports(assigned, one.exposed_ports)
+    closed = overdue_route_ports(assigned, one)
     if not closed:
         return ""
     return (
         f"{_timeout_message(assigned, closed, routed=True)}: the task must listen on its route's port, on "
         f"0.0.0.0; if it needs longer, add a health check or raise the label {LABEL}"
     )
+
+
+def overdue_route_ports(assigned: AssignedTask, one: StartedContainer) -> frozenset[int]:
+    """Return the ports of its routes that a task has not opened in time."""
+    closed, remaining = missing_ports(assigned, one.health, one.sockets, one.exposed_ports)
+    return frozenset() if remaining else closed & _route_ports(assigned, one.exposed_ports)
 
 
 def check_ready(assigned: AssignedTask, one: StartedContainer) -> AwaitPorts | str:

@@ -20,7 +20,7 @@ from swarmpy.model.objects import PortStatus, TaskStatus
 from swarmpy.model.specs import network_view, template_view
 from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan.agent.network import private_networks
-from swarmpy.plan.agent.tasks import answers, image_volumes, layer_databases, listeners, readiness
+from swarmpy.plan.agent.tasks import answers, image_volumes, layer_databases, listeners, migration, readiness
 from swarmpy.plan.agent.tasks.container import create_body, grace_period, template_context
 from swarmpy.plan.agent.tasks.model import (
     Action,
@@ -190,6 +190,8 @@ def _plan_wanted(
     if container is None:
         return _plan_missing(now, node_state, local)
     if container.alive:
+        if not violation and (extension := migration.extension(now, local, container)):
+            return (*extension.waits, *_report_starting(now, local, container, extension.note))
         if local.status.state < TaskState.RUNNING and container.pid:  # a mere listing has no exposed ports
             violation = violation or readiness.route_error(local.assigned, container)
         return _plan_alive(now, local, container, violation)

@@ -71,14 +71,15 @@ class OutcomeReporter:
         self._causes: set[str] = set()
         self._logged_tasks: set[str] = set()
         self._last_log: list[str] = []
-        self._checkpoint = ""
+        self._notes: dict[str, str] = {}
 
-    def checkpoint(self, status: Status) -> None:
-        """Report a change in what is done with the copy of the service's volumes."""
-        note = status.get("checkpoint")
-        if note and note != self._checkpoint:
-            self._checkpoint = note
-            self._report(escape_control(f"service {status['name']}: {note}"))
+    def data_notes(self, status: Status) -> None:
+        """Report a change in what is done with the copy of the service's volumes, and a slow migration."""
+        for key in ("checkpoint", "slow_start"):
+            note = status.get(key)
+            if note and note != self._notes.get(key):
+                self._notes[key] = note
+                self._report(escape_control(f"service {status['name']}: {note}"))
 
     def failures(self, client: Client, status: Status) -> None:
         """Report a new cause of failure, with the task's last log lines."""

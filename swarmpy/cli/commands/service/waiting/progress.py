@@ -194,7 +194,7 @@ class ServiceProgress:
         if not (template.get("ContainerSpec") or {}).get("Mounts"):
             return False
         status = read_status(client, service["ID"])
-        self.outcome.checkpoint(status)
+        self.outcome.data_notes(status)
         conversion = status.get("conversion")
         if conversion is None:
             if self._had_conversion:
@@ -274,6 +274,7 @@ class ServiceProgress:
         has_ended = any(task["Status"]["State"] in ("failed", "rejected", "complete") for task in tasks)
         status = read_status(client, service["ID"]) if has_ended or not self.converged else {}
         self._show_node_wait(status)
+        self.outcome.data_notes(status)
         if has_ended:
             self._show_failures(client, status)
             self._settled = _has_settled(status)

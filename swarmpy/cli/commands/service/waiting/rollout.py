@@ -259,7 +259,7 @@ def wait_for_services(
                 rollout.observe({**status, "held": None} if skip_holds else status, time.monotonic())
                 writer.update_line(status["name"], rollout.text)
                 outcomes[status["id"]].failures(client, status)
-                outcomes[status["id"]].checkpoint(status)
+                outcomes[status["id"]].data_notes(status)
                 if rollout.done:
                     outcomes[status["id"]].warnings(status)
                     outcomes[status["id"]].canary_end(client, status)

@@ -1,0 +1,64 @@
+"""More time for a new image that may be migrating its data (`AssignedTask.may_migrate`).
+
+Many applications migrate before they listen, and do not recover from being stopped halfway: Nextcloud stays
+in maintenance mode, and Ghost keeps its lock. So a start that has run out of time goes on for as long as the
+task works, up to `MAX_START`. After that, the limit that it has missed applies.
+"""
+
+from dataclasses import dataclass, replace
+
+from swarmpy.model import status_text
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.limits import MAX_START_SECONDS
+from swarmpy.model.messages import AssignedTask
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.agent.tasks import answers, listeners, readiness
+from swarmpy.plan.agent.tasks.model import Container, LocalTask, Wait
+
+IDLE_LIMIT = 120.0
+"""Seconds without work after which a task is taken to hang."""
+RECHECK = 10.0
+"""The timeout of the waits that go on. The task is then judged again."""
+
+
+@dataclass(frozen=True, slots=True)
+class Extension:
+    """The waits that go on past their limit, and the note for the task's status."""
+
+    waits: tuple[Wait, ...]
+    note: str
+
+
+def is_candidate(local: LocalTask) -> bool:
+    """Return whether the task's work must be watched, because it may get more time."""
+    return local.assigned.may_migrate and local.status.state < TaskState.RUNNING and not local.stop_reason
+
+
+def extension(now: int, local: LocalTask, container: Container) -> Extension | None:
+    """Return how a task goes on that has missed a limit of its start. None: the usual rules apply."""
+    if not is_candidate(local) or not container.pid or container.link_error:
+        return None
+    if container.idle_for >= IDLE_LIMIT or now >= container.started_at + MAX_START_SECONDS * SECOND:
+        return None
+    if container.health == "unhealthy":
+        if local.assigned.keeps_unhealthy or now < container.started_at + container.health_grace:
+            return None
+        return Extension((), status_text.slow_start_note("its health check fails"))
+    if container.health == "healthy":
+        return None
+    return _overdue_wait(local.assigned, container)
+
+
+def _overdue_wait(assigned: AssignedTask, one: Container) -> Extension | None:
+    waits: tuple[Wait, ...]
+    if closed := readiness.overdue_route_ports(assigned, one):
+        waits = (readiness.AwaitPorts(assigned.id, one.id, one.pid, closed, RECHECK, routed=True),)
+        return Extension(waits, status_text.slow_start_note(readiness.describe_wait(assigned, one)))
+    if listeners.judge(assigned, one, one.listeners).is_overdue:
+        waits = (listeners.AwaitListeners(assigned.id, one.id, one.pid, 1, RECHECK),)
+        return Extension(waits, status_text.slow_start_note("it does not listen yet"))
+    verdict = answers.judge(assigned, one)
+    if verdict.overdue is not None:
+        waits = (replace(verdict.overdue, timeout=RECHECK),)
+        return Extension(waits, status_text.slow_start_note(verdict.note))
+    return None
