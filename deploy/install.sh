@@ -140,6 +140,7 @@ missing_packages() {
     # Without its parser, an Engine on a kernel with AppArmor starts no container.
     if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then echo apparmor; fi
     has git || echo git
+    has git-lfs || echo git-lfs
     has iptables || echo iptables
     has modprobe || echo kmod
     has rsync || echo rsync

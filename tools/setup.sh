@@ -202,6 +202,7 @@ missing_for_test() {
     has promtool || printf '%s\n' prometheus promtool # one package in Debian 12, two in later releases
     has ssh || echo openssh-client
     has sshd || echo openssh-server
+    has git-lfs || echo git-lfs
     has named || echo bind9
     has pdns_server || printf '%s\n' pdns-server pdns-backend-sqlite3
     has sudo || echo sudo

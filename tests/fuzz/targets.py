@@ -68,6 +68,7 @@ from swarmpy.compose import (
 from swarmpy.compose.context import Context
 from swarmpy.features.addresses.adapter.vrrp import packets as survey_packets
 from swarmpy.features.addresses.plan import public_addresses
+from swarmpy.features.git.adapter import lfs
 from swarmpy.features.git.plan import classic, dockerfile, path_volumes
 from swarmpy.features.git.plan import settings as git_settings
 from swarmpy.features.history.adapter import chunks as log_chunks
@@ -1420,6 +1421,15 @@ def compose_files(case: tuple[str, list[str]]) -> None:
             return
         paths[0].write_text(project.dump(), encoding="utf-8")
         assert convert(load([str(paths[0])], environ={}), "s").services == stack.services
+
+
+@target(
+    _joined("version https://git-lfs.github.com/spec/v1\noid sha256:", "a" * 64, "\nsize ", "7", "\n", "../")
+)
+def lfs_pointers(text: str) -> None:
+    """An object's ID is safe as a file name."""
+    found = lfs.parse_pointer(text.encode())
+    assert found is None or (len(found.oid) == 64 and found.oid.isalnum())
 
 
 @target(st.text("ab/*?[]^-\\!.# \n", max_size=20))

@@ -151,6 +151,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "prometheus": lambda: missing_programs(prometheus="prometheus", promtool="prometheus"),
     "restic": lambda: missing_programs(restic="restic", rclone="rclone"),
     "wireguard": lambda: _root() or missing_programs(**{"wireguard-go": "wireguard-go"}),
+    "lfs": lambda: _root() or missing_programs(**{"git-lfs": "git-lfs"}),
     "s3": _s3,
     "ssh": lambda: _root() or missing_programs(ssh="openssh-client", sshd="openssh-server"),
 }

@@ -29,7 +29,7 @@ if [ "$kind" = bare ]; then
     # Before the host's name resolution is replaced.
     in_root apt-get clean
     { in_root apt-get update && in_root apt-get install -y --no-install-recommends --download-only docker.io \
-        docker-cli docker-buildx iptables libnftables1 rsync drbd-utils e2fsprogs restic rclone haproxy git \
+        docker-cli docker-buildx iptables libnftables1 rsync drbd-utils e2fsprogs restic rclone haproxy git git-lfs \
         keepalived wireguard-go python3-venv; } \
         >"$folder/apt.log" 2>&1 || { tail -n 20 "$folder/apt.log"; exit 1; }
     echo 'Acquire::Retries "0";' >"$root/etc/apt/apt.conf.d/machine"

@@ -34,7 +34,7 @@ cp "$root"/boot/initrd.img-5.10.* "$folder/initrd-5.10"
 say "filling the package caches"
 in_root apt-get clean
 quietly in_root apt-get install -y --no-install-recommends --download-only \
-    docker.io apparmor iptables libnftables1 rsync drbd-utils e2fsprogs restic rclone haproxy git python3-venv \
+    docker.io apparmor iptables libnftables1 rsync drbd-utils e2fsprogs restic rclone haproxy git git-lfs python3-venv \
     busybox-static curl keepalived
 echo 'Acquire::Retries "0";' >"$root/etc/apt/apt.conf.d/box"
 cp -r "$offline/wheels" "$offline/conda" "$root/var/cache/"

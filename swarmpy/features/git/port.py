@@ -6,7 +6,7 @@ Methods raise Unavailable if another try may succeed, and another ClusterError i
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Annotated, Any, Protocol
 
 import msgspec
 
@@ -97,6 +97,13 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
+class LfsObject(msgspec.Struct, frozen=True):
+    """The content for which a pointer of Git LFS stands."""
+
+    oid: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
+    size: Annotated[int, msgspec.Meta(ge=0)]
+
+
 class Project(msgspec.Struct, frozen=True, kw_only=True):
     """A loaded commit. `request` has the objects of its stack, which an `error` may leave incomplete."""
 
@@ -113,6 +120,8 @@ class Project(msgspec.Struct, frozen=True, kw_only=True):
     """A line for each reason why it cannot be deployed."""
     lacks_compose_file: bool = False
     """If so, `error` is one message of several lines."""
+    lfs_files: dict[str, LfsObject] = {}
+    """By path, the files that it uses and that are still pointers."""
     has_stand_ins: bool = False
     """Whether `request` has stand-ins for required variables, which `error` names."""
 

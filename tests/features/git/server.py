@@ -18,6 +18,7 @@ class Project:
         self.origin = folder / "origin.git"
         self.work = folder / "work"
         self.authorized_keys = folder / "authorized_keys"
+        self.lfs_login = folder / "lfs_login"
         self.work.mkdir(parents=True)
         self.authorized_keys.touch()
         self.git("init", "-q", "--bare", "-b", "main", str(self.origin))
@@ -47,7 +48,8 @@ class Project:
     def served(self, address: str, port: int, enter: Sequence[str] = ()) -> Iterator[str]:
         """Run sshd, in a lab node with the command prefix `enter`, and yield the repository's URL.
 
-        It has a mount namespace with its own users, and runs nothing but git-upload-pack.
+        It has a mount namespace with its own users, and runs nothing but git-upload-pack. For
+        git-lfs-authenticate, it prints the file `lfs_login`.
         """
         folder = self.folder
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", folder / "host_key"], check=True)
@@ -56,7 +58,8 @@ class Project:
             f"ListenAddress {address}:{port}\nHostKey {folder}/host_key\nPidFile none\nStrictModes no\n"
             f"AuthorizedKeysFile {self.authorized_keys}\nUsePAM no\nPasswordAuthentication no\n"
             "KbdInteractiveAuthentication no\nPermitUserRC no\nDisableForwarding yes\n"
-            f"ForceCommand git-upload-pack {self.origin}\n"
+            f"ForceCommand case $SSH_ORIGINAL_COMMAND in git-lfs-authenticate*) cat {self.lfs_login};; "
+            f"git-lfs*) exit 127;; *) git-upload-pack {self.origin};; esac\n"
         )
         log = folder / "sshd.log"
         script = (

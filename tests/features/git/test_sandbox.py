@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.root, pytest.mark.ssh, pytest.mark.slow]
 MARKER = "only-the-manager-knows"
 WEB = "services:\n  web:\n    image: web\n"
 BUILT = "services: {web: {build: .}}"
-POINTER = f"version https://git-lfs.github.com/spec/v1\noid sha256:{'a' * 64}\nsize 12\n"
+POINTER = f"version https://git-lfs.github.com/spec/v1\next-0-zip sha256:{'b' * 64}\noid sha256:{'a' * 64}\nsize 12\n"
 GIT = GitRepositories()
 
 
@@ -171,7 +171,7 @@ async def test_no_variable_of_the_manager_is_set(load, monkeypatch):
 
 
 def add_placeholders(project):
-    """Add the submodule `vendor/sub`, and `media/logo.png` as Git LFS stores it."""
+    """Add the submodule `vendor/sub`, and `media/logo.png` as Git LFS stores it with an extension."""
     commit = project.push("Base", {"media/logo.png": POINTER, "Dockerfile": "FROM web"})
     (project.work / "vendor/sub").mkdir(parents=True, exist_ok=True)
     project.git("update-index", "--add", "--cacheinfo", f"160000,{commit},vendor/sub")

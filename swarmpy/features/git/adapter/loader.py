@@ -20,7 +20,7 @@ from swarmpy.compose.problems import Problems
 from swarmpy.compose.readers import Section as Definition
 from swarmpy.compose.scope import NAME_KEY, Scope, is_external
 from swarmpy.compose.variables import environment_of, lost_variables
-from swarmpy.features.git.adapter import build_arguments, placeholders, sources, starter
+from swarmpy.features.git.adapter import build_arguments, lfs, placeholders, sources, starter
 from swarmpy.features.git.adapter.env_files import StoredEnvFiles
 from swarmpy.features.git.adapter.jail import MAX_DATA_BYTES
 from swarmpy.features.git.adapter.sections import check_section, ignore_rules
@@ -91,6 +91,7 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
                 warnings += build_arguments.warnings(checked[-1], options)
         contexts = [(build.context, ignore_rules(build)) for build in builds]
         request = describe_stack(project, options.stack, stack, sources.describe(project))
+        lfs_files = lfs.objects_of(placeholders.lfs_pointers(project, contexts))
     except NoComposeFile:
         return Project(error=starter.advice(options), lacks_compose_file=True), []
     except _BAD_INPUT as error:
@@ -107,6 +108,7 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
         warnings=_limited(warnings),
         names=(*names, *env_files.missing),
         error=_explain(problems),
+        lfs_files=lfs_files,
         has_stand_ins=bool(problems.required),
     )
     return loaded, contexts

@@ -11,8 +11,12 @@ from swarmpy import compose
 from swarmpy.compose.context import display_name
 from swarmpy.features.git.plan.dockerfile import BUILD_ELSEWHERE
 from swarmpy.features.images.cli import dockerignore
+from swarmpy.features.stacks.cli import binds
+from swarmpy.model.grants import CHECKOUT
 
 MAX_POINTER_BYTES = 1024
+_SUBMODULE = "a submodule, which a followed stack does not fetch"
+_LFS_FILE = "a Git LFS file that cannot be fetched"
 _POINTER = re.compile(rb"version https://git-lfs\.github\.com/spec/v1\r?\n(?:ext-.*\n)*oid sha256:")
 
 
@@ -40,6 +44,24 @@ def check_context(context: str, rules: list[dockerignore.Rule], where: str) -> N
     _check(_needed(Path(context), rules), where, advice)
 
 
+def lfs_pointers(
+    project: compose.Project, contexts: Iterable[tuple[str, list[dockerignore.Rule]]]
+) -> set[Path]:
+    """Return the pointers of Git LFS among the project's secrets, configs, bind sources and contexts."""
+    paths = []
+    for kind in ("secrets", "configs"):
+        paths += [
+            Path(one["file"]).resolve() for one in project.model.get(kind, {}).values() if "file" in one
+        ]
+    for mount in binds.bind_mounts(project):
+        source = Path(mount["source"]).resolve()
+        if source.is_relative_to(CHECKOUT):
+            paths += [source, *source.rglob("*")]
+    for context, rules in contexts:
+        paths += [Path(context, member) for member in dockerignore.select(context, rules)]
+    return {path for path in paths if _kind(path) == _LFS_FILE}
+
+
 def _needed(context: Path, rules: list[dockerignore.Rule]) -> Iterator[Path]:
     for rule in rules:
         if rule.exception:  # it may ask for a part of a submodule that is otherwise ignored
@@ -51,7 +73,7 @@ def find(paths: Iterable[Path]) -> str:
     """Describe the first of the paths that lacks its content, or return ""."""
     for path in paths:
         if kind := _kind(path):
-            return f"{display_name(str(path))} is {kind}, which a followed stack does not fetch"
+            return f"{display_name(str(path))} is {kind}"
     return ""
 
 
@@ -61,15 +83,15 @@ def _check(paths: Iterable[Path], where: str, advice: str) -> None:
 
 
 def _kind(path: Path) -> str:
-    """Return "a submodule" or "a Git LFS file" if the path is a placeholder for one, or else "".
+    """Say what the path is a placeholder for, or return "".
 
     git stores no empty directory, so one in a checkout is the place of a submodule.
     """
     with suppress(FileNotFoundError, NotADirectoryError):
         found = path.lstat()
         if stat.S_ISDIR(found.st_mode) and not os.listdir(path):
-            return "a submodule"
+            return _SUBMODULE
         is_small = stat.S_ISREG(found.st_mode) and found.st_size < MAX_POINTER_BYTES
         if is_small and _POINTER.match(path.read_bytes()):
-            return "a Git LFS file"
+            return _LFS_FILE
     return ""

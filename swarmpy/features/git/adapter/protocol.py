@@ -7,7 +7,7 @@ gets its context in frames, the last of which is empty.
 import msgspec
 
 from swarmpy.features.git.plan.remotes import Listing
-from swarmpy.features.git.port import LoadOptions, Project
+from swarmpy.features.git.port import LfsObject, LoadOptions, Project
 from swarmpy.model.objects import GitRepository
 
 
@@ -17,6 +17,8 @@ class Request(msgspec.Struct, frozen=True):
     repository: GitRepository
     commit: str
     options: LoadOptions
+    lfs_files: dict[str, LfsObject] = {}
+    """The `Project.lfs_files` of an earlier request."""
 
 
 class Reply(msgspec.Struct, frozen=True):

@@ -65,12 +65,12 @@ class GitError(Exception):
     """git failed."""
 
 
-def git(*arguments: str) -> str:
+def git(*arguments: str, stdin: str = "") -> str:
     """Run git as the jail's user, and return its output. Raises GitError."""
     command = ["git", *(word for setting in _SETTINGS for word in ("-c", setting)), *arguments]
     result = subprocess.run(
         command,
-        stdin=subprocess.DEVNULL,
+        input=stdin.encode(),
         capture_output=True,
         env=_ENVIRONMENT,
         user=jail.USER_ID,

@@ -74,14 +74,18 @@ class _Sandbox:
             await self._input.wait_closed()
 
 
+def _require(program: str) -> None:
+    if shutil.which(program, path="/usr/local/bin:/usr/bin:/bin") is None:
+        raise Unavailable(f"{program} is not installed: install it on every manager")
+
+
 @asynccontextmanager
 async def _sandbox(
     module: str, repository: GitRepository, priority: children.Priority
 ) -> AsyncIterator[_Sandbox]:
-    programs = ("git",) if repository.url.startswith("https:") else ("git", "ssh")
-    for program in programs:
-        if shutil.which(program, path="/usr/local/bin:/usr/bin:/bin") is None:
-            raise Unavailable(f"{program} is not installed: install it on every manager")
+    _require("git")
+    if not repository.url.startswith("https:"):
+        _require("ssh")
     pipe = asyncio.subprocess.PIPE
     environment = {"PYTHONPATH": str(Path(swarmpy.__file__).parent.parent), "PYTHONUTF8": "1"}
     try:
@@ -126,9 +130,20 @@ class GitRepositories:
     async def check_out(
         self, repository: GitRepository, commit: str, options: LoadOptions
     ) -> AsyncIterator[Checkout]:
-        """Fetch and load a commit."""
-        async with _sandbox("sandbox", repository, children.BULK) as sandbox:
-            reply = await sandbox.ask(Request(repository, commit, options), Reply, CHECKOUT_TIMEOUT)
-            if reply.project is None:
-                raise Unavailable(f"cannot fetch the commit: {reply.listing.error}")
-            yield Checkout(reply.project, sandbox.context)
+        """Fetch and load a commit. If it uses files in Git LFS, do so again with those."""
+        async with _checked_out(Request(repository, commit, options)) as checkout:
+            if not (lfs_files := checkout.project.lfs_files):
+                yield checkout
+                return
+        _require("git-lfs")
+        async with _checked_out(Request(repository, commit, options, lfs_files)) as checkout:
+            yield checkout
+
+
+@asynccontextmanager
+async def _checked_out(request: Request) -> AsyncIterator[Checkout]:
+    async with _sandbox("sandbox", request.repository, children.BULK) as sandbox:
+        reply = await sandbox.ask(request, Reply, CHECKOUT_TIMEOUT)
+        if reply.project is None:
+            raise Unavailable(f"cannot fetch the commit: {reply.listing.error}")
+        yield Checkout(reply.project, sandbox.context)

@@ -1,10 +1,11 @@
 """The process that runs git and the Compose loader for the daemon (protocol.py), in three stages:
 
-1. git talks to the server. It has the network, the credentials and the system's programs.
+1. git and git-lfs talk to the server. They have the network, the credentials and the system's programs.
 2. git writes the commit's files. The network and the credentials are gone.
 3. The loader reads them. Its root directory holds nothing else but the list of time zones.
 """
 
+import errno
 import io
 import re
 import shutil
@@ -15,7 +16,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from swarmpy.features.git.adapter import jail, loader
+from swarmpy.features.git.adapter import jail, lfs, loader
 from swarmpy.features.git.adapter.frames import receive, send
 from swarmpy.features.git.adapter.protocol import Reply, Request
 from swarmpy.features.git.adapter.remote import (
@@ -29,7 +30,7 @@ from swarmpy.features.git.adapter.remote import (
     write_credentials,
 )
 from swarmpy.features.git.plan.remotes import Listing
-from swarmpy.features.git.port import LoadOptions, Project
+from swarmpy.features.git.port import Project
 from swarmpy.model import decoding
 from swarmpy.model.labels import cron
 from swarmpy.model.objects import GitRepository
@@ -58,11 +59,17 @@ def _fetch(repository: GitRepository, commit: str, branch: str) -> None:
         raise GitError(f"it is not among the last {_DEPTHS[-1]} commits of its branch") from None
 
 
-def _check_out(repository: GitRepository, commit: str, options: LoadOptions) -> tuple[Reply, loader.Contexts]:
+def _check_out(request: Request) -> tuple[Reply, loader.Contexts]:
     """Check out a commit and load its project.
 
     The commit is fetched by its ID, so no branch's name is ever an argument.
     """
+    repository, commit = request.repository, request.commit
+    too_large = f"it has over {jail.capacity() >> 20} MiB or {jail.MAX_FILES:,} files: make it smaller"
+    if request.lfs_files:
+        too_large += ", or list the Git LFS files that no image needs in .dockerignore"
+    if sum(one.size for one in request.lfs_files.values()) > jail.capacity():
+        return Reply(project=Project(error=too_large)), []
     give(GIT_DIR)
     tree = _FILES / loader.DIRECTORY.lstrip("/")
     give(tree)
@@ -70,23 +77,29 @@ def _check_out(repository: GitRepository, commit: str, options: LoadOptions) -> 
     try:
         object_format = ["--object-format=sha256"] if len(commit) == 64 else []
         git("init", "--quiet", "--bare", "--template=", *object_format)
-        _fetch(repository, commit, options.branch)
+        _fetch(repository, commit, request.options.branch)
+        if request.lfs_files:
+            lfs.fetch(repository, request.lfs_files.values(), _FILES)
         is_fetched = True
         shutil.rmtree(KEYS)
         jail.disconnect()
         date, author, subject = git("log", "-1", "--format=%ct%x00%an%x00%s", commit).split("\0", 2)
         git(f"--work-tree={tree}", "read-tree", "--reset", "-u", commit)
     except GitError as error:
-        if re.search("No space left|unable to write|Out of memory", str(error)):
-            message = f"it has over {jail.capacity() >> 20} MiB or {jail.MAX_FILES:,} files: make it smaller"
-            return Reply(project=Project(error=message)), []
+        if re.search("[Nn]o space left|unable to write|Out of memory", str(error)):
+            return Reply(project=Project(error=too_large)), []
         if is_fetched:
             return Reply(project=Project(error=f"cannot check it out: {error}")), []
         return Reply(Listing(error=str(error))), []
     shutil.rmtree(GIT_DIR)
     Path(f"{_FILES}{loader.EMPTY_FILE}").touch()
     jail.narrow(str(_FILES))
-    project, contexts = loader.load(options)
+    try:
+        lfs.fill(request.lfs_files)
+    except OSError as error:
+        problem = too_large if error.errno == errno.ENOSPC else f"cannot check it out: {error}"
+        return Reply(project=Project(error=problem)), []
+    project, contexts = loader.load(request.options)
     seconds = int(date) if date.isdecimal() and len(date) < 12 else 0
     about = replace(project, author=author[:100], subject=subject.strip()[:200], committed_at=seconds)
     return Reply(project=about), contexts
@@ -106,7 +119,7 @@ def main() -> None:
     cron.parse_timezone("Europe/Berlin")  # imports the package that reads time zones
     jail.enter({f"{_FILES}{zones}": zones})
     write_credentials(request.repository)
-    reply, contexts = _check_out(request.repository, request.commit, request.options)
+    reply, contexts = _check_out(request)
     send(msgspec.json.encode(reply))
     while index := receive():
         loader.pack(*contexts[int(index)], _Frames())
