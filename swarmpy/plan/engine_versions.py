@@ -1,7 +1,6 @@
 """The settings that an older Engine drops without an error, although a task cannot do without them.
 
-Of the other fields that are newer than Engine 20.10, a health check's `StartInterval` only delays its first
-probe, a missing source with `CreateMountpoint` fails the task, and `ReadOnlyNonRecursive` is how it behaves.
+tests/plan/test_engine_fields.py has the decision for each field that is newer than Engine 20.10.
 """
 
 from typing import NamedTuple
