@@ -26,7 +26,7 @@ class Forge:
         self.file = directory / "stack.yml"
 
     def run(self, *args: str, status: int = 0) -> str:
-        result = self.cluster.swarmpy(*args, check=False, seconds=120)
+        result = self.cluster.swarmpy(*args, check=False, seconds=240)  # an idle migration gets 120
         print("$ swarmpy", *args, f"\n{result.stdout}{result.stderr}", flush=True)
         assert result.returncode == status
         return result.stdout + result.stderr
