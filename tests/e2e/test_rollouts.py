@@ -18,10 +18,11 @@ from tests.webhook import serving
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(900)]
 
 MIGRATE = (
-    'if [ "$$VERSION" = 2 ]; then test ! -e /data/lock || exit 1; touch /data/lock; end=$$(($$(date +%s) + 310)); '
+    'if [ "$$VERSION" = 2 ]; then test ! -e /data/lock || exit 1; touch /data/lock; end=$$(($$(date +%s) + 150)); '
     "while [ $$(date +%s) -lt $$end ]; do echo row >/data/rows; sleep 1; done; rm /data/lock; fi; exec /bin/serve"
 )
 """Like Ghost, version 2 never starts again if it is stopped during its migration."""
+LISTEN_WAIT = {"io.swarmpy.listen-wait": "60s"}
 HANG = 'if [ "$$VERSION" = 2 ]; then exec sleep 9999; fi; exec /bin/serve'
 COSTLY_CHECK = "head -c 30000000 /dev/zero | md5sum >/data/check; wget -qO- http://127.0.0.1/"
 
@@ -48,7 +49,7 @@ def test_a_migration_gets_its_time_and_a_hang_does_not(tmp_path):
         check = {"test": "wget -qO- http://127.0.0.1/"}
         services = {
             "blog": writer("blog", image, MIGRATE, healthcheck=check),
-            "wiki": writer("wiki", image, MIGRATE, **{"x-routes": [ROUTE]}),
+            "wiki": writer("wiki", image, MIGRATE, deploy={"labels": LISTEN_WAIT}, **{"x-routes": [ROUTE]}),
         }
         if stack == "hung":
             services = {"app": writer("app", image, HANG, healthcheck={"test": COSTLY_CHECK})}

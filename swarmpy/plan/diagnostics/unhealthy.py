@@ -9,6 +9,7 @@ from swarmpy.model.objects import Service, Task
 from swarmpy.model.status_text import START_PERIOD_ADVICE
 from swarmpy.plan.orchestrator import health
 from swarmpy.plan.orchestrator.update_failures import rollback_command
+from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -51,10 +52,13 @@ def slow_start(state: ClusterState, service: Service) -> str:
     for task in state.tasks_of(service.id):
         is_starting = task.status.state is TaskState.STARTING and task.desired is TaskState.RUNNING
         if is_starting and status_text.is_slow_start(task.status.message):
+            command = rollback_command(state, service)
+            advice = f"To stop it now, even in the middle of a migration, run '{command}'"
+            if history.stack_of(service):
+                advice += ". If the previous version cannot read that data, use 'stack rollback --data'"
             return (
                 f"the new image is slow to start: {status_text.starting_note(task.status.message)}. It gets "
-                f"up to {MAX_START_SECONDS // 60} minutes while it uses CPU or disk. To stop it now, even "
-                f"in the middle of a migration, run '{rollback_command(state, service)}'"
+                f"up to {MAX_START_SECONDS // 60} minutes while it uses CPU or disk. {advice}"
             )
     return ""
 
