@@ -101,9 +101,9 @@ def test_a_programs_port_is_refused_until_it_stops(tmp_path):
 
 
 def test_a_drain_fails_for_a_lost_service_or_a_lost_request():
-    def drain(node):
+    def drain(node, *flags):
         with ThreadPoolExecutor(1) as pool:
-            words = ("node", "update", "--availability", "drain", "--wait", node)
+            words = ("node", "update", "--availability", "drain", "--wait", *flags, node)
             draining = pool.submit(cluster.swarmpy, *words, check=False, seconds=180)
             statuses = set()
             while not draining.done():
@@ -135,3 +135,7 @@ def test_a_drain_fails_for_a_lost_service_or_a_lost_request():
         assert re.findall(r"service (\w+) has no task left", errors) == ["pinned"]
         assert re.search(r"\d+ held requests? to service shop failed", errors)
         cluster.wait_running("pinned", 1)
+
+        cluster.swarmpy("service", "rm", "pinned")
+        code, errors, _ = drain(home(), "--move-volumes")
+        assert (code, "to service shop failed" in errors) == (1, True)

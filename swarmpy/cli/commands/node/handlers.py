@@ -13,6 +13,7 @@ from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.client.api import Client, filter_query, path_segment
 from swarmpy.client.conflicts import retry_conflicts
 from swarmpy.model import status_text
+lazy from swarmpy.cli.commands.node.held_requests import HeldRequests
 lazy from swarmpy.cli.commands.node.progress import wait_for_node
 lazy from swarmpy.cli.commands.task_table import print_tasks
 lazy from swarmpy.cli.commands.volumes.transfer import move_all
@@ -203,12 +204,15 @@ def _updated_node(client: Client, parsed: ParsedArgs) -> Any:
 def update(parsed: ParsedArgs) -> int:
     """Change a node's availability, role or labels."""
     client = Client(parsed.host)
+    requests = None
     if parsed.get_bool("move-volumes"):
         node = _updated_node(client, parsed)
         if node["Spec"].get("Availability") != "drain":
             raise CommandError("--move-volumes applies only to a drain: add --availability drain")
         # Drain afterwards: a drain would start the tasks elsewhere before their data is there.
-        move_all(parsed.host, node["ID"])
+        requests = HeldRequests(client)
+        with requests.watching(node["ID"]):
+            move_all(parsed.host, node["ID"])
     is_demotion = parsed.get_str("role").lower() == "worker"
     if is_demotion:  # beforehand, because this may be the manager that answers
         warn_of_log_loss(parsed.host, parsed.args[0])
@@ -217,7 +221,9 @@ def update(parsed: ParsedArgs) -> int:
     if parsed.get_str("availability").lower() == "drain" and not is_demotion:
         warn_of_log_loss(parsed.host, node["ID"], is_drain=True)
     if parsed.get_bool("wait"):
-        wait_for_node(client, node["ID"], node["Spec"]["Availability"])
+        wait_for_node(client, node["ID"], node["Spec"]["Availability"], requests=requests)
+    elif requests and (failures := requests.failures()):
+        raise CommandError(escape_control("; ".join(failures)))
     return 0
 
 

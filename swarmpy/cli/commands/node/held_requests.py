@@ -1,11 +1,15 @@
 """Counts the requests that failed while a drain left their routes without a task."""
 
 import json
+import threading
 from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import warn
+from swarmpy.cli.format.progress import POLL_INTERVAL
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
 from swarmpy.client.frames import read_lines
@@ -39,6 +43,24 @@ class HeldRequests:
             self._read_open_gaps()
         for name in held:
             self._since.setdefault(name, status["time"] - MARGIN)
+
+    @contextmanager
+    def watching(self, node_id: str) -> Iterator[None]:
+        """Observe the node's progress in the background, while the block uses another client."""
+        stop = threading.Event()
+
+        def watch() -> None:
+            while not stop.wait(POLL_INTERVAL):
+                with suppress(CommandError):  # the block reports an outage
+                    self.observe(self._client.get(f"/swarmpy/v1/nodes/{node_id}/progress"))
+
+        thread = threading.Thread(target=watch, daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            stop.set()
+        thread.join()
 
     def failures(self) -> list[str]:
         """Return a line for each service of which a request has failed."""

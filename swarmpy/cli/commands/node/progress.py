@@ -24,16 +24,20 @@ LAST_TASK_TIMEOUT = 10.0
 
 
 def wait_for_node(
-    client: Client, node_id: str, availability: str, now: Callable[[], float] = time.monotonic
+    client: Client,
+    node_id: str,
+    availability: str,
+    now: Callable[[], float] = time.monotonic,
+    requests: HeldRequests | None = None,
 ) -> None:
     """Wait until the node has its requested role and no task is left that must leave it, and then for a
     limited time until the replacements run. Warns of those that have nowhere to go.
 
     Raises CommandError if a task cannot leave or its replacement does not run, if a service is left without a
     task, if held requests fail, if the node goes down first, or if its availability no longer is
-    `availability`.
+    `availability`. `requests` has what was observed before the update.
     """
-    requests = HeldRequests(client)
+    requests = requests or HeldRequests(client)
 
     def poll(previous: dict[str, Any]) -> Any:
         current = _poll(client, node_id, previous)
