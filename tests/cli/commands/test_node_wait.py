@@ -9,7 +9,6 @@ import pytest
 from swarmpy.cli.commands.node.progress import wait_for_node
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import ApiError
-from swarmpy.model.streams.access_log import CLIENT_LEFT, HELD_TOO_LONG
 
 MOVING = {"name": "web.1", "left": False, "replacement": "", "detail": "waiting for its turn"}
 REPORT = {"name": "w1", "state": "ready", "availability": "drain", "role_pending": False, "tasks": [MOVING]}
@@ -90,18 +89,18 @@ def test_wait_fails_if_a_service_is_left_without_a_task():
 
 
 @pytest.mark.parametrize(
-    ("status", "duration", "task", "reason", "fails"),
+    ("status", "duration", "task", "fails"),
     [
-        (200, 9000, "t2", "", False),
-        (500, 20, "t2", "", False),
-        (None, 200, "", CLIENT_LEFT, False),
-        (503, 30000, "", HELD_TOO_LONG, True),
-        (502, 30000, "t2", "", True),
-        (400, 5000, "", CLIENT_LEFT, True),
+        (200, 9000, "t2", False),
+        (500, 20, "t2", False),
+        (None, 200, "", False),
+        (503, 30000, "", True),
+        (502, 30000, "t2", True),
+        (400, 5000, "", True),
     ],
 )
-def test_wait_fails_if_a_held_request_does(status, duration, task, reason, fails):
-    entry = {"status": status, "duration_ms": duration, "task": task, "reason": reason}
+def test_wait_fails_if_a_held_request_does(status, duration, task, fails):
+    entry = {"status": status, "duration_ms": duration, "task": task}
     line = json.dumps(entry | {"node": "n", "time": "t", "request_id": "r"}).encode() + b"\n"
     gap = [replaced("starting") | {"held": ["web"], "time": seconds} for seconds in (100, 103)]
     replies = Replies(*gap, REPORT | {"tasks": []})

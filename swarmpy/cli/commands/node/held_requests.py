@@ -13,11 +13,11 @@ from swarmpy.cli.format.progress import POLL_INTERVAL
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
 from swarmpy.client.frames import read_lines
-from swarmpy.model.streams.access_log import CLIENT_LEFT
-from swarmpy.model.streams.traffic import GIVE_UP_MS
 
 READ_INTERVAL = 2.0
 """Seconds between readings during a gap. A proxy keeps only its latest requests."""
+MIN_WAIT_MS = 1000
+"""A client that leaves sooner has only cancelled, and a task's error that comes sooner is its own."""
 MARGIN = 1.0
 """Seconds by which a gap may have begun before it was seen."""
 
@@ -96,7 +96,9 @@ class HeldRequests:
 
 def _has_failed(entry: dict[str, Any]) -> bool:
     """Return whether the proxy refused the request, or it failed or was given up after a wait."""
-    has_waited = entry["duration_ms"] >= GIVE_UP_MS
+    has_waited = entry["duration_ms"] >= MIN_WAIT_MS
+    is_from_proxy = not entry["task"]
     if (entry["status"] or 0) >= 500:
-        return bool(has_waited or not entry["task"])
-    return bool(has_waited and entry["reason"] == CLIENT_LEFT and entry["status"] in (None, 400))
+        return bool(has_waited or is_from_proxy)
+    has_left = entry["status"] is None or (entry["status"] == 400 and is_from_proxy)
+    return bool(has_waited and has_left)
