@@ -171,7 +171,6 @@ class Worker:
         self._state = state
         self._trigger = trigger
         self._network = network
-        self._engine_networks = network.engine_networks
         self._session = session
         self._facts = facts
         self._on_engine_status = on_engine_status
@@ -212,7 +211,7 @@ class Worker:
     def _make_executor(self, sockets: Sockets, volumes: Volumes | None) -> TaskExecutor:
         return TaskExecutor(
             self._engine,
-            self._engine_networks,
+            self._network.engine_networks,
             sockets,
             self._mounts,
             self._report_progress,
@@ -327,13 +326,13 @@ class Worker:
                 if self._containers is not None:
                     self._reconcile(self._containers)
                     active = self._active_task_ids(self._containers)
-                    self._engine_networks.set_active_tasks(active)
+                    self._network.engine_networks.set_active_tasks(active)
                     self._completion.retain(active)
                     await self._mounts.retain(active)
                     if self._is_idle and not self._trigger.stale:
                         self._empty.set()
-                    if self._engine_networks.stale:
-                        await self._engine_networks.prune(self._needed_networks())
+                    if self._network.engine_networks.stale:
+                        await self._network.engine_networks.prune(self._needed_networks())
                 if should_poll:
                     self._throttle.record_run(started, loop.time())
                 await self._save()
@@ -521,7 +520,7 @@ class Worker:
                     )
                 self._session.report(action.key, action.status)
             case Forget():
-                self._engine_networks.stale |= bool(self.tasks.pop(action.key).assigned.node_networks)
+                self._network.engine_networks.stale |= bool(self.tasks.pop(action.key).assigned.node_networks)
                 self._unsaved = True
             case Cancel():
                 self._in_flight[action.key][0].cancel()
