@@ -8,13 +8,13 @@ from msgspec.structs import replace
 
 from swarmpy.features.snapshots.api.lost_node import NodeRestore
 from swarmpy.features.snapshots.api.moments import Finder
-from swarmpy.features.snapshots.plan import files, schedule, selection
+from swarmpy.features.snapshots.plan import files, moments, schedule, selection
 from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.snapshots import COMMAND_LABEL
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings, User, VolumeSnapshot
+from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings, User, VolumeSnapshot, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.problem_types import HOUR
 from swarmpy.plan.volumes import recovery
@@ -140,6 +140,14 @@ def test_a_deployer_reads_only_what_it_could_export_or_enter(sites):
     assert files.entry_of(sites.state, access, place, manifest("s", present)) == present
     with pytest.raises(PermissionDenied):
         files.entry_of(sites.state, access, place, manifest("s", replace(present, taken_at=1)))
+
+
+def test_a_stacks_past_has_no_folder_from_before_it_was_the_user(sites):
+    sites.add("shop_media", {"Type": "bind", "Source": "/srv/media", "Target": "/media"})
+    own = sites.entry("/srv/media", "s", stack="")
+    assert list(moments.of_stack(sites.state, "shop", manifest("s", own)).values()) == [own]
+    for other in (replace(own, users=(VolumeUser("blog_media", 1),)), replace(own, taken_at=1)):
+        assert not moments.of_stack(sites.state, "shop", manifest("s", other))
 
 
 @pytest.fixture

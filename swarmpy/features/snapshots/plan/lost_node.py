@@ -10,7 +10,7 @@ from swarmpy.model.commands import RestoreVolumes
 from swarmpy.model.errors import FailedPrecondition, NotFound
 from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.model.objects import Volume
+from swarmpy.model.objects import BindSource, Volume
 from swarmpy.model.snapshots import Manifest
 from swarmpy.plan.access.commands import check_data
 from swarmpy.plan.nodes.status import lacks_only_daemon
@@ -38,7 +38,8 @@ def units(state: ClusterState, access: Access, node: str) -> list[Unit]:
     if any(map(lacks_only_daemon, known)):
         raise FailedPrecondition(f"node {node} may still run its tasks: {START_DAEMON}")
     ids = {one.id for one in known if one.status.state is NodeState.DOWN}
-    removed = (one for one in state.volumes if one.node_id not in state.nodes)
+    records: list[Volume | BindSource] = [*state.volumes, *state.bind_sources]
+    removed = (one for one in records if one.node_id not in state.nodes)
     ids.update(one.node_id for one in removed if node in (one.node_id, one.node_name))
     if not ids and known:
         raise FailedPrecondition(

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from swarmpy.model.objects import Release
-from swarmpy.model.snapshots import Manifest, SavedVolume
+from swarmpy.model.snapshots import Manifest, SavedVolume, is_path
 from swarmpy.plan.problem_types import DAY, HOUR
 from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle import sources
@@ -58,16 +58,24 @@ def choose(state: ClusterState, stack: str, latest: Manifest, earlier: Manifest 
 
 
 def of_stack(state: ClusterState, stack: str, manifest: Manifest) -> Entries:
-    """Return the entries of the volumes that the stack has now, and of those that it had at the time."""
+    """Return the entries of the volumes that the stack has now, and of those that it had at the time.
+
+    A folder has no owner on record, so it counts only from when this very stack used it.
+    """
     services = history.service_names(state, stack)
     present = data_of(state, services)
-    for release in history.releases_of(state, stack):
+    releases = history.releases_of(state, stack)
+    times = [one.created_at for one in state.services if one.name in services]
+    began_at = min([*times, *(one.created_at for one in releases)], default=0)
+    for release in releases:
         services.update(history.specs_of(state, release))
     used = [one for one in manifest.volumes if any(user.service in services for user in one.users)]
     last = max(used, key=lambda one: one.taken_at, default=None)
     names = {name for name, _ in present} | {one.name for one in used}
     found = {}
     for entry in sorted((one for one in manifest.volumes if one.name in names), key=_precedence):
+        if is_path(entry.name) and (entry not in used or entry.taken_at < began_at):
+            continue
         key = entry.name, sources.holder_id(state, entry)
         if key in present or (last and entry in used and entry.snapshot_id == last.snapshot_id):
             found[key] = entry
