@@ -197,6 +197,14 @@ class RecordRouteHealth(Command, frozen=True, kw_only=True, tag="record-route-he
     health: RouteHealth
 
 
+class RecordLastProbe(Command, frozen=True, kw_only=True, tag="record-last-probe"):
+    """The HTTP status by route that a service's old tasks gave before its update of `started_at`."""
+
+    service: str
+    started_at: int
+    statuses: dict[str, int] = {}
+
+
 class AutoscaleService(Command, frozen=True, kw_only=True, tag="autoscale-service"):
     """The autoscaler's count and state for a service at `version`. `reason` explains whichever changes."""
 
@@ -1048,6 +1056,7 @@ AnyCommand = (
     | DecideCanary
     | JudgeUpdate
     | RecordRouteHealth
+    | RecordLastProbe
     | RunJob
     | CreateOneOff
     | AdvanceOneOff

@@ -8,6 +8,8 @@ gets time to answer, and with PREFER_PASS time to pass.
 """
 SUCCEED = "succeed"
 """The task must answer its health path with 2xx or 3xx."""
+AS_BEFORE = "as-before"
+"""Like PREFER_PASS, but also for a health path, because the old tasks answer with a server error too."""
 GRPC_HEALTH_PATH = "/grpc.health.v1.Health/Check"
 
 

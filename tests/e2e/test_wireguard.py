@@ -14,6 +14,7 @@ import pytest
 from swarmpy.lab import lab as labs
 from swarmpy.lab import layout, nodes
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
+from tests.e2e.private_labs import new_lab
 from tests.e2e.traffic import http_get, traffic, wait_for_response
 from tests.e2e.wireguard import paths, wait_for_paths
 from tests.plugins.prerequisites import missing_programs
@@ -38,6 +39,14 @@ services:
 volumes:
   data:
 """
+
+
+@contextmanager
+def blocked_port(cluster: Cluster, node: str) -> Iterator[None]:
+    chain = "chain in { type filter hook input priority -10; udp dport 51820 drop; }"
+    cluster.exec_on(node, "nft", f"table inet block {{ {chain}; }}")
+    yield
+    cluster.exec_on(node, "nft", "delete table inet block")
 
 
 def on_lab(nat: str, *, underlay: str = "wireguard", managers: int = 1) -> pytest.MarkDecorator:
@@ -209,7 +218,7 @@ def test_new_address_new_keys_and_reboot_heal_and_removal_cuts_off(cluster: Clus
 
 @pytest.mark.full
 @on_lab("", underlay="plain")
-def test_switches_both_ways_unless_the_port_is_blocked(cluster: Cluster, tmp_path: Path) -> None:
+def test_switches_both_ways_unless_the_port_is_blocked_port(cluster: Cluster, tmp_path: Path) -> None:
     def is_cleartext() -> bool:
         wait_until(lambda: talks(cluster), 60, "store reaches web")
         with capture(cluster, tmp_path / "pcap"):
@@ -219,23 +228,16 @@ def test_switches_both_ways_unless_the_port_is_blocked(cluster: Cluster, tmp_pat
     def switch(underlay: str, *, check: bool = True) -> subprocess.CompletedProcess[str]:
         return cluster.swarmpy("swarm", "update", "--underlay", underlay, check=check, seconds=150)
 
-    @contextmanager
-    def blocked_port(node: str) -> Iterator[None]:
-        chain = "chain in { type filter hook input priority -10; udp dport 51820 drop; }"
-        cluster.exec_on(node, "nft", f"table inet block {{ {chain}; }}")
-        yield
-        cluster.exec_on(node, "nft", "delete table inet block")
-
     deploy(cluster)
     before = task_ids(cluster)
-    with blocked_port("w1"):
+    with blocked_port(cluster, "w1"):
         refused = switch("wireguard", check=False)
     assert (refused.returncode, "w1" in refused.stderr) == (1, True), refused.stderr
     assert is_cleartext()
     switch("wireguard")
     assert not is_cleartext()
 
-    with blocked_port("m1"):
+    with blocked_port(cluster, "m1"):
         wait_for_paths(cluster, m1_w1="down", m1_w2="down")
         assert "PROBLEM m1: UDP port 51820 is blocked" in cluster.swarmpy("net", "doctor", check=False).stdout
     wait_for_paths(cluster)
@@ -291,3 +293,18 @@ def test_delay_and_loss_mark_no_node_down_and_change_no_leader(cluster: Cluster)
     assert task_ids(cluster) == tasks
     assert all(float(row["RTT"].removesuffix("ms")) > 120 for row in wait_for_paths(cluster).values())
     print(f"{writes} writes; direct paths lost: {logged('up=False')}")
+
+
+@pytest.mark.full
+def test_a_join_with_a_dead_tunnel_fails_and_names_the_port() -> None:
+    with new_lab("dead", workers=1, underlay="wireguard") as cluster:
+        cluster.swarmpy("leave", node="w1", seconds=120)
+        token = cluster.swarmpy("join-token", "-q", "worker").stdout.strip()
+        with blocked_port(cluster, "m1"), blocked_port(cluster, "w1"):
+            manager = f"{cluster.lab.node('m1').address}:2377"
+            done = cluster.swarmpy("join", "--token", token, manager, node="w1", check=False, seconds=90)
+        assert (done.returncode, "allow UDP port 51820" in done.stderr) == (1, True), done.stderr
+        tunnel = ("info", "--format", "json")
+        wait_until(
+            lambda: "SwarmpyTunnelPort" not in cluster.swarmpy(*tunnel, node="w1").stdout, 90, "it recovers"
+        )

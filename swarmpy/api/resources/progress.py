@@ -16,7 +16,7 @@ from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.agent.tasks.readiness import reported_wait
 from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.conditions import awaits_promotion
-from swarmpy.plan.diagnostics import node_waits, release_outcome
+from swarmpy.plan.diagnostics import failing_sites, node_waits, release_outcome
 from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.diagnostics.unhealthy import hung_start, slow_start
 from swarmpy.plan.lookup.stacks import judged_with
@@ -165,6 +165,7 @@ def _progress(now: int, state: ClusterState, service: Service) -> render.Json:
         "finished": count_finished_slots(state, service),
         "gave_up": has_exhausted_restarts(state, service),
         "warnings": deployment_warnings(state, service),
+        "site_failure": failing_sites.of_service(state, service),
         "monitor": service.view.update.monitor,
         "update": _update_status(state, service),
         "held": held and {"state": held.state, "reason": held.reason, "first_start": service.awaits_start},

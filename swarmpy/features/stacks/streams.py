@@ -30,6 +30,7 @@ from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams import external_volumes, kept_data
 from swarmpy.streams.calls import OpenStream, call_node
 from swarmpy.streams.fan_out import ask_each, ask_nodes
+from swarmpy.streams.route_probes import probe_tasks
 
 BASELINE_TIMEOUT = route_health.MAX_PROBE_TIMEOUT / 3
 """Probes get less time before a release than after it, so that a page that is always slow fails none."""
@@ -205,16 +206,11 @@ async def sample_routes(
             samples[name].traffic[node.id, key] = totals.tasks.get(key, traffic.TaskTraffic())
         return ""
 
-    async def probe(node: Node, tasks: tuple[str, ...]) -> str:
-        for key in tasks:
-            request = route_health.ProbeRequest(key, queries[owners[key]].routes, timeout)
-            reply = await call_node(open_stream, node, route_health.PROBE, request)
-            samples[owners[key]].add_statuses(reply.statuses)
-        return ""
+    async def probe(name: str) -> None:
+        samples[name].statuses.update(await probe_tasks(open_stream, state, queries[name], timeout))
 
     if owners:
-        probes = (ask_nodes(state, query.probed, probe) for query in queries.values() if query.routes)
-        await asyncio.gather(ask_each(filter(is_reachable, state.nodes), count), *probes)
+        await asyncio.gather(ask_each(filter(is_reachable, state.nodes), count), *map(probe, queries))
     return samples
 
 

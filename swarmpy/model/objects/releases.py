@@ -72,7 +72,7 @@ class RouteCheck(StrictStruct, frozen=True, kw_only=True):
     """Empty until the leader has taken them, if the release began with an ordinary request."""
     state: RouteCheckState = "judging"
     reason: str = ""
-    """Why the release is suspected, or has failed."""
+    """Why the release is suspected or has failed or, once it has passed, how a site still fails."""
     tasks: tuple[str, ...] = ()
     """After a failure, the IDs of the tasks whose logs may explain it."""
     answered_after: int | None = None
@@ -143,6 +143,8 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     data: ReleaseData | None = None
     project_folders: tuple[str, ...] = ()
     """The sources of a deployment's bind mounts that are below its project's folder."""
+    site_failure: str = ""
+    """How a site still failed when the release succeeded. A rollback then does not choose this release."""
 
     @property
     def awaits_data(self) -> bool:

@@ -33,6 +33,8 @@ class RouteFailure(StrictStruct, frozen=True, kw_only=True):
     """There are too many visitors; the site has slowed down or stopped; or `max-requests` turns them away."""
     max_requests: int = 0
     """The limit that would end an overload, or 0 if none would help."""
+    probed: bool = False
+    """Whether the readiness probe has failed for a minute too. The failure then lasts until that passes."""
 
 
 class Replacement(StrictStruct, frozen=True, kw_only=True):

@@ -109,6 +109,14 @@ class OneOff(StrictStruct, frozen=True, kw_only=True, gc=False):
     """Whether all its output was sent to the client."""
 
 
+class LastProbe(StrictStruct, frozen=True, kw_only=True, gc=False):
+    """What a service's old tasks answered to the readiness probe just before an update."""
+
+    at: int
+    errors: tuple[tuple[str, int], ...] = ()
+    """The HTTP status of each route that answered with 4xx or 5xx."""
+
+
 class Task(Object, frozen=True, kw_only=True, tag="task"):
     """One run of one slot of a service.
 
@@ -164,6 +172,8 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     """Why a repair would have stopped or moved it during the present pause; see `plan.pause`."""
     health: TaskHealth | None = None
     """See `plan.orchestrator.health`."""
+    last_probe: LastProbe | None = None
+    """See `plan.http_routes.old_tasks`."""
 
     @property
     def source_id(self) -> str:

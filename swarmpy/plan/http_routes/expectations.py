@@ -2,13 +2,14 @@
 
 Only a changed spec must pass, and only if the last version that served did, whatever failed in between. So a
 service that always answers with a server error still deploys, and any service returns after a reboot, even
-before its database does.
+before its database does. A site that has broken since it passed can be changed too; see `old_tasks`.
 """
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.model.route_probes import ANSWER, OPTIONAL, PASS, PREFER_PASS, SUCCEED, passes
+from swarmpy.model.route_probes import ANSWER, AS_BEFORE, OPTIONAL, PASS, PREFER_PASS, SUCCEED, passes
 from swarmpy.model.specs import endpoint_view, service_view
+from swarmpy.plan.http_routes.old_tasks import errors_before
 from swarmpy.plan.orchestrator.probe_history import has_run, last_to_pass
 from swarmpy.plan.orchestrator.update_failures import PAUSED, ROLLBACK_PAUSED, UPDATING, is_updating
 from swarmpy.state.cluster_state import ClusterState
@@ -24,8 +25,12 @@ def expected_answers(state: ClusterState, service: Service, task: Task) -> tuple
     predecessors = _predecessors(service, task, earlier)
     spec = service.requested.view if task.is_canary else service.view
     demands = {route.address: _demand(route.address, earlier, predecessors) for route in spec.routes}
+    errors = {} if task.is_canary else errors_before(state, service)
     for route in spec.routes:
-        if route.health and _must_succeed(route.address, service, task, earlier):
+        if route.address in errors:
+            if not passes(errors[route.address]):
+                demands[route.address] = AS_BEFORE
+        elif route.health and _must_succeed(route.address, service, task, earlier):
             demands[route.address] = SUCCEED
     return tuple(demands.items())
 

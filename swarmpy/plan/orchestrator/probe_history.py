@@ -36,13 +36,16 @@ def last_to_pass(route: str, tasks: Sequence[Task]) -> Task | None:
 
 def reference_tasks(service: Service, tasks: Sequence[Task]) -> set[str]:
     """Return the IDs of the tasks that updates are judged against: the last to pass for each route and, until
-    an update has completed, the previous version's last, whose requests are its baseline.
+    an update has completed, the previous version's last, whose requests are its baseline, and the one
+    that has the probe before the update.
     """
     groups = [tasks]
+    probed: list[Task] = []
     if service.update is None or not service.update.completed_at:
         groups.append([task for task in tasks if task.spec_version == service.previous_spec_version])
+        probed = [task for task in tasks if task.last_probe and task.last_probe.errors][-1:]
     found = (last_to_pass(route.address, group) for route in service.view.routes for group in groups)
-    return {task.id for task in found if task}
+    return {task.id for task in (*found, *probed) if task}
 
 
 def has_regressed(service: Service, tasks: Sequence[Task]) -> bool:

@@ -26,6 +26,7 @@ from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.plan.http_routes import old_tasks
 
 COMPLETED, ROLLBACK_COMPLETED = "completed", "rollback_completed"
 PAUSED_STATES = frozenset({update_failures.PAUSED, update_failures.ROLLBACK_PAUSED})
@@ -77,10 +78,9 @@ def reconcile_update(
     busy += len(drainer.busy_moves(now, state, service, slot_index) - index.in_flight)
     capacity = len(progress.dirty) if config.parallelism == 0 else max(0, config.parallelism - busy)
     batch, index.has_postponed = _next_slots(state, service, slot_index, progress.dirty, capacity)
-    release = judged_with(state, service) if batch else None
-    if release and release.awaits_baselines and now < release.applied_at + BASELINE_WAIT:
+    if batch and (probed_by := _awaits_probes_until(now, state, service)) > now:
         batch, index.has_postponed = [], True
-        wake_times.append(release.applied_at + BASELINE_WAIT)
+        wake_times.append(probed_by)
     if len(batch) > (max_batch := max(1, (limit - len(changes)) // 2)):  # at most two changes per slot
         batch = batch[:max_batch]
         wake_times.append(now)
@@ -90,6 +90,19 @@ def reconcile_update(
     for slot_key in batch:
         changes += _update_slot(now, state, service, slot_index.slots[slot_key], config.order, pulls=pulls)
     return Plan(tuple(changes), earliest(wake_times))
+
+
+def _awaits_probes_until(now: int, state: ClusterState, service: Service) -> int:
+    """Return until when the update waits for the leader to see how the routes do without it, or 0."""
+    release = judged_with(state, service)
+    if release and release.awaits_baselines and now < release.applied_at + BASELINE_WAIT:
+        return release.applied_at + BASELINE_WAIT
+    status = service.update
+    if not service.view.routes or (status is not None and status.state == ROLLBACK_STARTED):
+        return 0
+    started_at = status.started_at if status is not None and status.state == UPDATING else now
+    until = started_at + old_tasks.MAX_WAIT
+    return until if now < until and old_tasks.awaited_probe(state, service, started_at) else 0
 
 
 def _next_slots(

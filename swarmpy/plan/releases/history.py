@@ -105,9 +105,10 @@ def versions_of(state: ClusterState, stack: str, service: str) -> list[tuple[Rel
 
 
 def last_successful(state: ClusterState, stack: str, before: int) -> Release | None:
-    """Return the last release before the number `before` that succeeded and has services to return to."""
+    """Return the last release before the number `before` that worked and has services to return to."""
     earlier = (item for item in reversed(releases_of(state, stack)) if item.number < before)
-    return next((item for item in earlier if item.state == "succeeded" and specs_of(state, item)), None)
+    good = (item for item in earlier if item.state == "succeeded" and not item.site_failure)
+    return next((item for item in good if specs_of(state, item)), None)
 
 
 def last_deployment(state: ClusterState, stack: str) -> Release | None:

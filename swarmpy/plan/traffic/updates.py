@@ -12,8 +12,10 @@ from msgspec.structs import replace
 from swarmpy.model.commands import JudgeUpdate
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, TrafficCheck
+from swarmpy.model.route_probes import passes
 from swarmpy.model.specs import SECOND, service_view
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
+from swarmpy.plan.http_routes.old_tasks import errors_before
 from swarmpy.plan.lookup import needs
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import service_slots
@@ -104,6 +106,9 @@ class UpdateJudge:
             # Otherwise what disturbs the old tasks too would raise it, and let a bad version pass.
             is_disturbed = excused or bool(needs.explaining_fault(state, service))
             self._is_baseline_final = complete and (is_disturbed or not is_updating(service))
+        if not all(map(passes, errors_before(state, service).values())):  # it may have had no request yet
+            self._baseline = self._baseline._replace(failures=trend.ALREADY_DOWN)
+            self._is_baseline_final = True
         new = [task for task in state.tasks_of(service.id) if _is_new(service, task) and task.id in tasks]
         self._add_sample(now, new, tasks, _sum(previous, tasks).waiting, excused=excused)
         before = self._baseline

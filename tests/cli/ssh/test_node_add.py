@@ -38,17 +38,18 @@ def test_bad_arguments_stop_before_any_connection(
 
 
 @pytest.mark.parametrize("later", ["up", "down"])
-def test_join_warns_if_the_tunnel_stays_down(swarmpy: Run, daemon: FakeDaemon, monkeypatch, later) -> None:
+def test_join_fails_if_the_tunnel_stays_down(swarmpy: Run, daemon: FakeDaemon, monkeypatch, later) -> None:
     states, info = iter(["down"]), daemon.cluster.info
     monkeypatch.setattr(underlay, "JOIN_TIMEOUT", 0)
 
     def with_tunnel():
         joined = daemon.sent("POST", "/swarm/join")
-        return {"Swarm": {**info()["Swarm"], "SwarmpyTunnel": next(states, later) if joined else ""}}
+        tunnel = {"SwarmpyTunnel": next(states, later) if joined else "", "SwarmpyTunnelPort": "4500"}
+        return {"Swarm": info()["Swarm"] | tunnel}
 
     monkeypatch.setattr(daemon.cluster, "info", with_tunnel)
     done = swarmpy("join", "--token", daemon.cluster.tokens["Worker"], "192.0.2.1:2377")
-    assert (done.code, "Allow UDP" in done.err) == (0, later == "down")
+    assert (done.code, "allow UDP port 4500" in done.err) == ((1, True) if later == "down" else (0, False))
 
 
 def test_init_names_the_port_of_a_tunnel(swarmpy: Run, daemon: FakeDaemon) -> None:
@@ -67,8 +68,8 @@ def test_init_prints_the_join_command_if_the_server_has_no_underlay(swarmpy: Run
 def test_node_add_passes_on_the_warning_of_a_join(capsys: pytest.CaptureFixture[str]) -> None:
     progress = add._Progress("w1")
     progress.step("Joining")
-    progress.output("Warning: no manager answers through the tunnel")
-    assert "w1: Warning: no manager answers" in capsys.readouterr().err
+    progress.output("WARNING: the kernel is too old")
+    assert "w1: WARNING: the kernel" in capsys.readouterr().err
 
 
 def test_join_reads_its_token_from_a_file_or_stdin(swarmpy: Run, daemon: FakeDaemon, tmp_path: Path) -> None:

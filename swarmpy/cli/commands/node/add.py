@@ -11,6 +11,7 @@ from typing import Any
 from swarmpy import __version__
 from swarmpy.cli.commands.node import python_source
 from swarmpy.cli.commands.node.handlers import add_labels, fetch_node
+from swarmpy.cli.commands.swarm.underlay import check_tunnel
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter
@@ -97,6 +98,7 @@ def _add_machine(client: Client, parsed: ParsedArgs, machine: SshAddress, manage
         if node := _existing_node(client, shell, info):
             node_id = node["ID"]
             progress.step("Already in this cluster, so nothing is installed")
+            check_tunnel(info["Swarm"])
             activate = activate and _awaits_labels(shell, node)
             _warn_of_unapplied(parsed, node, machine.host, activate=activate)
         else:

@@ -34,14 +34,19 @@ def print_port(client: Client) -> None:
 
 
 def await_tunnel(client: Client) -> None:
-    """Wait until a manager answers through the tunnel of a node that has just joined. Warn if none does."""
+    """Wait until a manager answers through the tunnel of a node that has just joined. Raises CommandError."""
     warn("Waiting for the WireGuard tunnel...")
     info = _poll(client, lambda one: one["Swarm"].get("SwarmpyTunnel") != "down", JOIN_TIMEOUT, "/info")
-    if info["Swarm"].get("SwarmpyTunnel") == "down":
-        warn(
-            "Warning: no manager answers through the tunnel, so tasks on this node are cut off. Allow UDP "
-            "from this node to the managers' WireGuard port (51820 by default), in their security "
-            "groups too. The node keeps trying; see 'swarmpy net doctor' on a manager."
+    check_tunnel(info["Swarm"])
+
+
+def check_tunnel(swarm: dict[str, Any]) -> None:
+    """Raise CommandError if a node's `info` says that its tunnel reaches no manager."""
+    if swarm.get("SwarmpyTunnel") == "down":
+        raise CommandError(
+            "no manager answers through the WireGuard tunnel, so tasks on this node are cut off: allow UDP "
+            f"port {swarm.get('SwarmpyTunnelPort', 51820)} from this node to the managers, in their security "
+            "groups too. The node has joined and keeps trying; see 'swarmpy net doctor' on a manager."
         )
 
 

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from swarmpy.features.routes.leader.certificate_feed import CertificateFeed
 from swarmpy.features.routes.leader.health import judge_routes
+from swarmpy.features.routes.leader.old_tasks import probe_old_tasks
 from swarmpy.features.routes.leader.watch import issue_certificates
 from swarmpy.features.routes.port.acme import Acme
 from swarmpy.manager.dispatcher.feed import SessionFeed
@@ -18,6 +19,7 @@ class RoutesPart(ManagerPart):
         super().__init__(
             LeaderLoop("certificates", lambda leader: issue_certificates(leader, acme)),
             LeaderLoop("route health", judge_routes),
+            LeaderLoop("old tasks", probe_old_tasks),
         )
 
     def feeds(self) -> Sequence[SessionFeed]:

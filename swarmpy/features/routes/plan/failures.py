@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import zip_longest
+from itertools import takewhile, zip_longest
 
 from swarmpy.model.streams.route_health import MINUTE_PERIODS, PERIOD, PERIODS, RouteReport
 from swarmpy.model.streams.traffic import Outcomes
@@ -12,6 +12,8 @@ MIN_FAILURES = 15
 """Fewer may be a scanner's."""
 MIN_REQUESTS, MIN_PERIODS = 10, 2
 """A share is taken over at least this many requests and periods."""
+FEW_FAILURES = 2
+"""On a quiet route, this many start the readiness probe."""
 LATEST_PERIODS = 3
 """A failing route has had a failure within this many periods."""
 
@@ -37,7 +39,10 @@ class RouteLog:
     @property
     def is_notable(self) -> bool:
         """Whether the leader should look at it. A route cannot be failing unless that holds on some node."""
-        return sum(_exceeds(one, RECOVERED_SHARE) for one in self._periods.values()) >= MIN_PERIODS
+        periods = list(self._periods.values())
+        if periods and periods[-1].failures == periods[-1].requests:  # the next visitor may use another node
+            return True
+        return sum(_exceeds(one, RECOVERED_SHARE) for one in periods) >= MIN_PERIODS
 
     def report(self, now: float) -> RouteReport:
         """Return what the leader needs."""
@@ -64,6 +69,19 @@ def failing_periods(periods: Sequence[Outcomes]) -> Sequence[Outcomes]:
         return ()
     run = periods[: ages[-1] + 1]
     return run if sum(one.failures for one in run) >= MIN_FAILURES else ()
+
+
+def has_begun_to_fail(periods: Sequence[Outcomes]) -> bool:
+    """Return whether a few of the latest requests have failed, with no period of successes since."""
+    used = (one for one in periods if one.requests)
+    failing = takewhile(lambda one: _exceeds(one, FAILING_SHARE), used)
+    return sum(one.failures for one in failing) >= FEW_FAILURES
+
+
+def serves_many(periods: Sequence[Outcomes]) -> bool:
+    """Return whether enough of the latest requests have succeeded to outweigh a failing probe."""
+    _, latest = next(_spans(periods), (0, Outcomes()))
+    return latest.requests >= MIN_REQUESTS and not _exceeds(latest, RECOVERED_SHARE)
 
 
 def has_recovered(periods: Sequence[Outcomes]) -> bool:

@@ -1,18 +1,19 @@
 """The leader's judgement of the nodes' reports: failing routes, and ejected or replaced tasks."""
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from swarmpy.features.routes.plan import failures, overload, replacement
+from swarmpy.features.routes.plan import failures, overload, replacement, site_probes
 from swarmpy.model.commands import RecordRouteHealth
 from swarmpy.model.conditions import printable
 from swarmpy.model.objects import Ejection, Replacement, RouteFailure, RouteHealth, Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.route_health import PERIOD, PERIODS, EjectedTask, Query, Report, RouteReport
 from swarmpy.model.streams.traffic import Outcomes
+from swarmpy.plan.http_routes.probes import describe_status
 from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.lookup.task_names import replica_on_node
 from swarmpy.plan.orchestrator.enforcer import is_evicted
@@ -33,11 +34,13 @@ class Survey:
     query: Query
     reports: Mapping[str, Report]
     missing: Collection[str] = ()
+    probes: Mapping[str, site_probes.Result | None] = field(default_factory=dict)
+    """`SiteProbes.results`."""
 
 
-def next_query(state: ClusterState, reports: Mapping[str, Report]) -> Query:
-    """Ask all nodes about what any has reported, and about the routes that have yet to recover."""
-    routes = {one.route for health in state.route_health for one in health.failures}
+def next_query(state: ClusterState, reports: Mapping[str, Report], probed: Collection[str] = ()) -> Query:
+    """Ask all nodes about what any has reported, and about the routes that are probed or failing."""
+    routes = {one.route for health in state.route_health for one in health.failures}.union(probed)
     suspects: set[str] = set()
     for report in reports.values():
         routes.update(key for key, one in report.routes.items() if one.failures)
@@ -97,6 +100,13 @@ def _lasting_failure(
     survey: Survey,
 ) -> RouteFailure | None:
     periods = failures.add_up(reports.values())
+    probe = survey.probes.get(address)
+    if probe and probe.keeps_failing and not failures.serves_many(periods):
+        known = known or _failure_by_probe(state.services[stored.id], address, probe, periods)
+        return replace(known, probed=True)
+    if known is not None and known.probed and address in survey.probes:
+        has_ended = probe and probe.has_passed and not failures.failing_periods(periods)
+        return None if has_ended or failures.serves_many(periods) else known
     if known is not None:
         is_silent = not any(one.requests for one in periods)
         is_unknown = _lacks_findings(state, survey) or (is_silent and _may_have_lost_requests(now, state))
@@ -108,6 +118,16 @@ def _lasting_failure(
     figures = f"in {seconds} s, {sum(run, Outcomes()).describe_failures()}"
     evidence = "; ".join(filter(None, (figures, _culprit(state, stored.id, reports))))
     return RouteFailure(route=address, since=now - seconds * SECOND, evidence=evidence)
+
+
+def _failure_by_probe(
+    service: Service, address: str, probe: site_probes.Result, periods: Sequence[Outcomes]
+) -> RouteFailure:
+    route = next(one for one in service.view.routes if one.address == address)
+    seconds = (probe.at - probe.since) // SECOND
+    figures = sum(periods, Outcomes()).describe_failures()
+    evidence = f"{describe_status(route, probe.status)} for {seconds} s; in the last 5 minutes, {figures}"
+    return RouteFailure(route=address, since=probe.since, evidence=evidence)
 
 
 def _is_known_gap(now: int, state: ClusterState, service: Service, reports: Collection[RouteReport]) -> bool:

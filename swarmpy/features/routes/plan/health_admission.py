@@ -1,16 +1,18 @@
-"""Admission of the leader's records of failing routes and ejected tasks."""
+"""Admission of the leader's records of failing routes, ejected tasks, and probes before updates."""
 
 from msgspec.structs import replace
 
-from swarmpy.model.commands import RecordRouteHealth, Result
+from swarmpy.model.commands import RecordLastProbe, RecordRouteHealth, Result
 from swarmpy.model.errors import OutOfSequence
-from swarmpy.model.objects import RouteHealth
+from swarmpy.model.objects import LastProbe, RouteHealth
+from swarmpy.model.route_probes import SUCCEED, passes
 from swarmpy.plan import pause
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.orchestrator.enforcer import evict
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.routes.plan.replacement import is_serving, with_obstacles
+lazy from swarmpy.plan.http_routes.old_tasks import awaited_probe
 
 
 def record(_now: int, state: ClusterState, command: RecordRouteHealth) -> Admitted:
@@ -46,4 +48,20 @@ def _evict(state: ClusterState, health: RouteHealth) -> list[Change]:
     raise OutOfSequence
 
 
-COMMANDS = (Declaration(RecordRouteHealth, record, audit=ROUTINE),)
+def record_probe(now: int, state: ClusterState, command: RecordLastProbe) -> Admitted:
+    """Store what the old tasks answered, which lets the update begin. Raises OutOfSequence."""
+    service = state.services.get(command.service)
+    if service is None or service.update is None or service.update.started_at != command.started_at:
+        raise OutOfSequence
+    order = awaited_probe(state, service, command.started_at)
+    if order is None:
+        raise OutOfSequence
+    errors = sorted(item for item in command.statuses.items() if item[1] and not passes(item[1], SUCCEED))
+    probed = replace(order.tasks[0], last_probe=LastProbe(at=now, errors=tuple(errors)))
+    return [Put(probed, "probed before an update")], Result(id=service.id)
+
+
+COMMANDS = (
+    Declaration(RecordRouteHealth, record, audit=ROUTINE),
+    Declaration(RecordLastProbe, record_probe, audit=ROUTINE),
+)

@@ -213,6 +213,7 @@ def summary(state: ClusterState, release: Release) -> render.Json:
         "number",
         "state",
         "reason",
+        "site_failure",
         "source",
         "author",
         "message",

@@ -82,7 +82,9 @@ def _row(release: Release, *, full: bool) -> dict[str, str]:
         "rollback": f"rollback to {release['restores']}" + (" with data" if release.get("volumes") else ""),
         "existing": "the stack before its history began",
     }.get(release["source"], "" if release["message"] else changed and f"changed {changed}")
-    description = "; ".join(filter(None, (action, release["message"], release["reason"])))
+    description = "; ".join(
+        filter(None, (action, release["message"], release["reason"], release.get("site_failure")))
+    )
     row = {
         "Number": str(release["number"]),
         "CreatedSince": time_ago(release["created_at"]),
@@ -185,6 +187,8 @@ def _describe_data(data: dict[str, Any], *, plan: bool) -> Iterator[str]:
 def _warn_of_target(target: Release, releases: list[Release]) -> None:
     if target["state"] != "succeeded":
         warn(f"Warning: release {target['number']} did not succeed")
+    elif target.get("site_failure"):
+        warn(f"Warning: the site has not worked with release {target['number']}")
     elif any(item["restores"] and item["number"] == target["number"] + 1 for item in releases):
         warn(f"Warning: release {target['number']} was left by an earlier rollback")
 
@@ -243,6 +247,8 @@ def _check(name: str, release: Release) -> None:
         )
     if release["reason"]:
         warn(escape_control(f"Warning: {release['reason']}; see 'swarmpy stack ps --no-trunc {name}'"))
+    if failure := release.get("site_failure"):
+        warn(escape_control(f"Warning: {failure}; see 'swarmpy stack logs {name}'"))
 
 
 def wait(client: Client, name: str, number: int, *, quiet: bool) -> tuple[Release, Release | None]:

@@ -8,7 +8,7 @@ from swarmpy.agent.supervision import supervise
 from swarmpy.features.wireguard.agent import journal
 from swarmpy.model import messages as m
 from swarmpy.model.calls import Empty
-from swarmpy.model.network.tunnels import REPORT, TunnelConfig, TunnelPeer, TunnelReport
+from swarmpy.model.network.tunnels import DEFAULT_PORT, REPORT, TunnelConfig, TunnelPeer, TunnelReport
 from swarmpy.ports import Channel
 from swarmpy.streams.calls import Handler, handle
 lazy from swarmpy.features.wireguard.agent.tunnels import TunnelReconciler
@@ -56,7 +56,11 @@ class TunnelSupervisor(AgentPart):
         managers = [key for key, _ in self._agent.session.managers if key != self._agent.node_id]
         if not (managers and self._network.tunnel_address):
             return {}
-        return {"SwarmpyTunnel": "up" if any(self._connected.get(key) for key in managers) else "down"}
+        if any(self._connected.get(key) for key in managers):
+            return {"SwarmpyTunnel": "up"}
+        config = self._reconciler.config if self._reconciler else None
+        port = config.settings.port if config else DEFAULT_PORT
+        return {"SwarmpyTunnel": "down", "SwarmpyTunnelPort": str(port)}
 
     async def restore(self) -> None:
         """Resume the tunnel of an earlier run. Raises OSError."""

@@ -13,6 +13,7 @@ from swarmpy.model.limits import MAX_PROBES
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.route_probes import (
     ANSWER,
+    AS_BEFORE,
     NO_ANSWER,
     NOT_ASKED,
     OPTIONAL,
@@ -104,7 +105,9 @@ def judge(assigned: AssignedTask, one: ProbedContainer) -> Verdict:
                 return Verdict(error=_describe_unreachable(probe, seen.answer))
             continue
         demand = dict(assigned.expected_answers).get(probe.route, OPTIONAL)
-        if route.health and demand != SUCCEED:
+        if demand == AS_BEFORE:
+            demand = PREFER_PASS
+        elif route.health and demand != SUCCEED:
             demand = PASS
         status = seen.answer.status
         if passes(status, demand) or (status and demand in (OPTIONAL, ANSWER)):

@@ -139,12 +139,18 @@ class OutcomeReporter:
             if self._is_new is None or self._is_new(warning, line):
                 self._report(line)
 
+    def site_failure(self, status: Status) -> None:
+        """At the end of a wait, report that the change has not repaired the site."""
+        if failure := status.get("site_failure"):
+            self._report(escape_control(f"Warning: {failure}; see 'swarmpy service logs {status['name']}'"))
+
     def shortfall(self, client: Client, status: Status) -> None:
         """At the end of a wait that has not failed, report whatever is not as requested."""
         if not status or status["job"]:
             return
         self.failures(client, status)
         self.warnings(status)
+        self.site_failure(status)
         problems = []
         if status["running"] + status["finished"] < status["total"]:
             self.fell_short = True

@@ -263,6 +263,8 @@ def wait_for_services(
                 if rollout.done:
                     outcomes[status["id"]].warnings(status)
                     outcomes[status["id"]].canary_end(client, status)
+                if rollout.done and not rollout.failed and release is None:  # a release says that itself
+                    outcomes[status["id"]].site_failure(status)
                 if rollout.failed:
                     undone |= _was_undone(status)
                     outcomes[status["id"]].update_failure(client, status)

@@ -11,7 +11,8 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import NETWORK
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, ReleaseSpec
-from swarmpy.plan.diagnostics import earlier_failures, release_outcome
+from swarmpy.plan.diagnostics import earlier_failures, failing_sites, release_outcome
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import data, history, specs
 from swarmpy.state.changes import Change, Put
@@ -59,6 +60,8 @@ class Ledger:
             last = self.store_specs(replace(first, applied_at=self.now), found)
         if (finished := run_once.finished_services(self.state, last)) is not None:
             last = self.put(replace(last, finished=finished))
+        if last.site_failure and failing_sites.has_recovered(self.state, last):
+            last = self.put(replace(last, site_failure=""))
         if last.state == "running" or (last.state == "failed" and last.specs):
             verdict = release_outcome.judge(self.now, self.state, last)
             if last.state == "running" and (workers := progress.awaited_workers(self.now, self.state, last)):
@@ -92,6 +95,8 @@ class Ledger:
         ended = replace(release, state=verdict.state, reason=reason, failed=verdict.failed)
         if verdict.state == "failed":
             ended = replace(ended, started_nothing=not self._may_have_started(release))
+        elif gate_is_open(self.state):
+            ended = replace(ended, site_failure=failing_sites.of_release(self.state, release))
         ended = self.put(replace(ended, steps=b"", ended_at=self.now))
         if retention.is_empty(self.state, ended):
             self._expire(release.stack, set())

@@ -116,7 +116,7 @@ def _judged(ledger: Ledger, release: Release, names: set[str]) -> Release:
     if check is None and baseline.queries(ledger.state, release, names.union(release.changed)):
         check = RouteCheck(baselines=())
     elif check is not None and check.state == "passed":
-        check = replace(check, state="judging")
+        check = replace(check, state="judging", reason="")
     return replace(release, route_check=check)
 
 

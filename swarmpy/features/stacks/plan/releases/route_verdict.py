@@ -7,9 +7,9 @@ damage the data that the newer one has converted.
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
-from swarmpy.features.stacks.plan.route_check.sample import serving_tasks
 from swarmpy.model.commands import JudgeRelease
 from swarmpy.model.objects import Release, Service
+from swarmpy.plan.http_routes.probes import serving_tasks
 from swarmpy.plan.lookup.needs import declared_behind
 from swarmpy.plan.orchestrator.update import COMPLETED
 from swarmpy.plan.orchestrator.update_failures import (

@@ -2,18 +2,13 @@
 
 from collections.abc import Mapping
 
-from swarmpy.features.stacks.plan.route_check.sample import (
-    Query,
-    Sample,
-    probed_routes,
-    query_for,
-    serving_tasks,
-)
+from swarmpy.features.stacks.plan.route_check.sample import Query, Sample, query_for
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import PassedProbe, Release, RouteBaseline, Service
 from swarmpy.model.route_probes import passes
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import CHECKPOINT_INTERVAL, CHECKPOINTS, Outcomes, TaskTraffic
+from swarmpy.plan.http_routes.probes import probed_routes, serving_tasks
 from swarmpy.plan.lookup.needs import serves_routes
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator.update import ROLLBACK_COMPLETED

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from swarmpy.features.stacks.plan.route_check import baseline
 from swarmpy.features.stacks.plan.route_check.rollout import MAX_ANSWER_WAIT, Rollout
-from swarmpy.features.stacks.plan.route_check.sample import Query, Sample, probed_routes, query_for
+from swarmpy.features.stacks.plan.route_check.sample import Query, Sample, query_for
 from swarmpy.model.commands import JudgeRelease
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.objects import Release, RouteBaseline, Service
@@ -17,6 +17,7 @@ from swarmpy.model.route_probes import PASS, SUCCEED, passes
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
 from swarmpy.plan.agent.tasks import answers, readiness
+from swarmpy.plan.http_routes import probes
 from swarmpy.plan.lookup.needs import FaultExcuse
 from swarmpy.plan.orchestrator.update_failures import is_updating
 from swarmpy.plan.traffic import trend
@@ -47,7 +48,7 @@ class ReleaseJudge:
         rollout = Rollout(now, state, release)
         is_idle = rollout.is_suspended and not rollout.is_updating
         return {
-            routed.name: query_for(state, routed, watch.demands)
+            routed.name: query_for(state, routed, (*watch.demands, *watch.failed_before))
             for routed, watch in self._current(now, state, release, rollout)
             if watch.began_at < now and not (is_idle and watch.is_clear)
         }
@@ -63,7 +64,7 @@ class ReleaseJudge:
             return JudgeRelease(id=release.id, state="cancelled")
         rollout = Rollout(now, state, release)
         is_over = not (release.steps or rollout.is_updating or rollout.is_suspended)
-        suspicion = reported_excuse = ""
+        suspicion = reported_excuse = unrepaired = ""
         for routed, watch in self._current(now, state, release, rollout):
             excuse = self._faults[routed.name].check(now, state, routed) if watch.suspicion else ""
             if watch.began_at < now and routed.name in samples:
@@ -72,11 +73,14 @@ class ReleaseJudge:
                 return JudgeRelease(id=release.id, state="failed", reason=watch.failure, service=routed.name)
             self._answered_after = max(self._answered_after, watch.unavailable_for(now))
             is_over = is_over and watch.is_clear
+            unrepaired = unrepaired or watch.unrepaired
             if watch.suspicion and not suspicion:
                 suspicion = excuse + watch.suspicion
                 reported_excuse = excuse
         if is_over:
-            return JudgeRelease(id=release.id, state="passed", answered_after=self._answered_after)
+            return JudgeRelease(
+                id=release.id, state="passed", reason=unrepaired, answered_after=self._answered_after
+            )
         was_suspected = bool(release.route_check and release.route_check.reason)
         if (bool(suspicion), reported_excuse) == (was_suspected, self._reported_excuse):
             return None
@@ -94,7 +98,7 @@ class ReleaseJudge:
                 continue
             watch = self._watches.get(routed.name)
             if watch is None or watch.began_at < rollout.started_at(routed) or watch.spec != routed.spec:
-                watch = self._watches[routed.name] = _Watch(now, routed, before)
+                watch = self._watches[routed.name] = _Watch(now, state, routed, before)
             yield routed, watch
 
 
@@ -109,16 +113,22 @@ class _Streak(NamedTuple):
 class _Watch:
     """A routed service's probes and requests, for as long as the same tasks run."""
 
-    def __init__(self, now: int, routed: Service, before: RouteBaseline) -> None:
+    def __init__(self, now: int, state: ClusterState, routed: Service, before: RouteBaseline) -> None:
         self.began_at = self._excused_at = now
         self.spec = routed.spec
         statuses = {(one.route, one.health): one.status for one in before.probes}
         self.demands = {
             route: SUCCEED if route.health and passes(status, SUCCEED) else PASS
-            for route in probed_routes(routed)
+            for route in probes.probed_routes(routed)
             if (status := statuses.get((route.address, route.health)))
         }
         """What each route must answer. One whose probe is new, or failed before, is left out."""
+        proven = probes.proven_routes(state, routed)
+        self.failed_before = [
+            route for route in probes.probed_routes(routed) if route in proven and route not in self.demands
+        ]
+        self.unrepaired = ""
+        """How one of the routes that `failed_before` still fails. That does not count against the release."""
         self.is_clear = False
         """Whether it has seen enough, and has no objection."""
         self.suspicion = self.failure = ""
@@ -135,6 +145,7 @@ class _Watch:
     def add(self, now: int, routed: Service, sample: Sample, rollout: Rollout, *, excused: bool) -> None:
         """Judge again after a sample. While errors are `excused`, they are only suspected."""
         self.suspicion = self.failure = ""
+        self.unrepaired = probes.describe_failure(self.failed_before, sample.statuses)
         warm_up = rollout.warm_up(routed)
         answer_wait = max(rollout.answer_wait(routed), warm_up)
         # The judge of its own update goes first, and its old tasks may not suit the new backends.
@@ -168,8 +179,7 @@ class _Watch:
         if streak.status != status:
             streak = _Streak(streak.since, status, now)
         self._streaks[route] = streak
-        outcome = f"status {status}" if status else "no answer"
-        self.suspicion = f"GET {route.host}{answers.probe_path(route)} got {outcome}"
+        self.suspicion = probes.describe_status(route, status)
         is_error = status and status not in answers.NOT_READY and now >= streak.status_since + error_wait
         if is_error or now >= streak.since + answer_wait:
             waited = error_wait if is_error else answer_wait

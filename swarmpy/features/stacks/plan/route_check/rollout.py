@@ -1,9 +1,9 @@
 """How far a release has been rolled out, and how much time its new tasks get to serve."""
 
-from swarmpy.features.stacks.plan.route_check.sample import serving_tasks
 from swarmpy.model.objects import Release, Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.agent.tasks import readiness
+from swarmpy.plan.http_routes.probes import serving_tasks
 from swarmpy.plan.lookup import needs
 from swarmpy.plan.network.gaps import successions
 from swarmpy.plan.orchestrator.completion import rollback_repeats_work

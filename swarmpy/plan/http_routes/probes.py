@@ -1,0 +1,81 @@
+"""Which routes the leader probes on running tasks, and what is known of a site that already fails."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from swarmpy.model.labels.routes import Route
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.limits import MAX_PROBES
+from swarmpy.model.objects import Service, Task
+from swarmpy.model.route_probes import passes
+from swarmpy.plan.agent.tasks import readiness
+from swarmpy.plan.agent.tasks.answers import probe_path
+from swarmpy.plan.orchestrator.probe_history import last_to_pass
+from swarmpy.state.cluster_state import ClusterState
+
+PROBED_TASKS = 2
+"""The better answer counts, so that one failing replica does not stand for the site."""
+
+
+@dataclass(frozen=True, slots=True)
+class ProbeOrder:
+    """The addresses of the routes to probe, and the tasks to probe them on."""
+
+    tasks: tuple[Task, ...]
+    routes: tuple[str, ...]
+
+
+def serving_tasks(state: ClusterState, service: Service) -> list[Task]:
+    """Return the service's running tasks without a canary's, newest first."""
+    stable = (task for task in state.tasks_of(service.id) if not task.is_canary)
+    running = (task for task in stable if task.desired is task.status.state is TaskState.RUNNING)
+    return sorted(running, key=lambda task: (task.created_at, task.id), reverse=True)
+
+
+def probed_routes(service: Service) -> list[Route]:
+    """Return a route for each port and path, or none if the service's label turns probes off."""
+    if not readiness.wait_timeout(service.view.labels, routed=True):
+        return []
+    distinct: dict[tuple[int, str], Route] = {}
+    for route in sorted(service.view.routes, key=lambda one: not one.health):
+        if route.needs_tasks:
+            distinct.setdefault((route.port, probe_path(route)), route)
+    return list(distinct.values())[:MAX_PROBES]
+
+
+def proven_routes(state: ClusterState, service: Service) -> list[Route]:
+    """Return the routes whose probe has passed before, so that its failure means that the site is broken."""
+    tasks = list(state.tasks_of(service.id))
+    probed = (route for route in probed_routes(service) if last_to_pass(route.address, tasks))
+    requests = {(route.port, probe_path(route)) for route in probed}
+    served = (route for route in service.view.routes if route.needs_tasks)
+    return [route for route in served if (route.port, probe_path(route)) in requests]
+
+
+def best_status(statuses: Iterable[int]) -> int:
+    """Return the lowest HTTP status, or 0 if nothing answered."""
+    return min(filter(None, statuses), default=0)
+
+
+def describe_status(route: Route, status: int) -> str:
+    """Return, for example, "GET shop.test/ got status 500"."""
+    outcome = f"status {status}" if status else "no answer"
+    return f"GET {route.host}{probe_path(route)} got {outcome}"
+
+
+def describe_failure(routes: Iterable[Route], statuses: Mapping[str, int]) -> str:
+    """Return a sentence for a site that a change has not repaired, or "" if these probes have passed."""
+    for route in routes:
+        if route.address in statuses and not passes(statuses[route.address]):
+            return f"the site still fails: {describe_status(route, statuses[route.address])}"
+    return ""
+
+
+def lasting_failure(state: ClusterState, service: Service) -> str:
+    """Return that sentence if none of the service's running tasks has passed a probe that passed before."""
+    routes = proven_routes(state, service)
+    if not routes:
+        return ""
+    answers = [dict(task.status.answers) for task in serving_tasks(state, service)]
+    best = {route.address: best_status(one.get(route.address, 0) for one in answers) for route in routes}
+    return describe_failure(routes, {address: status for address, status in best.items() if status})
