@@ -31,7 +31,7 @@ MAX_SECRET_BYTES = 16 << 10
 MESSAGES = {
     "task": ("status.err", "status.message"),
     "service": ("update.message", "traffic_check.reason"),
-    "release": ("reason", "route_check.reason"),
+    "release": ("reason", "site_failure", "route_check.reason"),
     "checkpoint": ("reason", "failure"),
 }
 """By kind, the fields that can quote a spec or a program's output. A build's arrive masked, with its log."""
