@@ -17,6 +17,7 @@ from swarmpy.client.errors import (
     RequestTimeoutError,
     error_reason,
     rewrite_docker_commands,
+    without_rpc_prefix,
 )
 from swarmpy.client.http1 import ProtocolError, Response, send_request
 lazy from swarmpy.client.ssh.address import parse_address
@@ -30,9 +31,10 @@ _UNRESERVED = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz012
 
 
 class ApiError(CommandError):
-    """An error response from the daemon, with its HTTP `status` and unmodified message `text`."""
+    """An error response from the daemon, with its HTTP `status` and its message `text`."""
 
     def __init__(self, status: int, text: str, details: dict[str, Any] | None = None) -> None:
+        text = without_rpc_prefix(text)
         super().__init__(f"Error response from daemon: {rewrite_docker_commands(text)}")
         self.status = status
         self.text = text

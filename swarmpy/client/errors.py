@@ -29,6 +29,11 @@ def error_reason(status: int, text: str) -> ErrorReason:
     return "other"
 
 
+def without_rpc_prefix(text: str) -> str:
+    """Return a daemon's error without the prefix that it has for the sake of Docker's clients."""
+    return re.sub(r"rpc error: code = \w+ desc = ", "", text)
+
+
 def rewrite_docker_commands(text: str) -> str:
     """Replace Swarm commands in `text` with swarmpy's. Engine commands such as `docker run` are kept."""
     return _COMMAND_GROUP_RE.sub("swarmpy ", _SWARM_COMMAND_RE.sub("swarmpy ", text))

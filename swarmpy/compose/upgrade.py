@@ -15,13 +15,16 @@ _CONTAINER = "TaskTemplate.ContainerSpec"
 _TEXTS = ("Labels", *(f"{_CONTAINER}.{key}" for key in ("Labels", "Env", "Command", "Args", "Hostname")))
 
 
-def explain_updates(stack: Stack, namespace: str, deployed: Mapping[str, Json]) -> Iterator[str]:
+def explain_updates(
+    stack: Stack, namespace: str, deployed: Mapping[str, Json], *, is_known: bool = False
+) -> Iterator[str]:
     """Yield a note for each key or variable that the `deployed` specs, by name, were made without.
 
+    If the last deployment `is_known` to the history, it applied every key, so the file has gained this one.
     Raises ComposeError if a service would lose sight of its data for that reason.
     """
     for applied in stack.applied:
-        if applied.service in deployed and _was_ignored(applied, deployed[applied.service]):
+        if not is_known and applied.service in deployed and _was_ignored(applied, deployed[applied.service]):
             yield message(
                 applied.where,
                 f"service {applied.service} is updated to apply `{applied.key}`, which earlier versions of "

@@ -106,3 +106,8 @@ def needs_own_copies(repository: str, mount_targets: Iterable[str]) -> bool:
 
 def _is_under(path: str, trees: Iterable[str]) -> bool:
     return any(f"{posixpath.normpath(path)}/".startswith(f"{tree}/") for tree in trees)
+
+
+def noun_of(name: str) -> str:
+    """Return what a message calls a volume's name, or the path of a bind mount's source."""
+    return "bind mount" if name.startswith("/") else "volume"

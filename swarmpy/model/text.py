@@ -1,4 +1,6 @@
-"""Decodes users' text files. Secrets, configs and passphrases stay bytes."""
+"""Decodes users' text files. Secrets, configs and passphrases stay bytes. Errors quote no password."""
+
+lazy import re
 
 NOT_UTF8 = "the file is not valid UTF-8; save it as UTF-8"
 
@@ -20,3 +22,9 @@ def decode_text(data: bytes, name: str) -> str:
         return data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
         raise TextError(name, error.object[: error.start]) from None
+
+
+def without_passwords(text: str) -> str:
+    """Return a route's text for an error to quote, without its passwords and their hashes."""
+    text = re.sub(r"(basic-auth\s*=\s*(?:[^:,;$]*:)?)[^,;]*", r"\1***", text)
+    return re.sub(r"\$(?:[156y]|2[aby]|apr1)\$[^,;]*", "***", text)

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import re
 import socket
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
@@ -14,11 +13,10 @@ import aiohttp
 from aiohttp.client_proto import ResponseHandler
 
 from swarmpy.client.api import REQUEST_TIMEOUT, Client
-from swarmpy.client.errors import CommandError, rewrite_docker_commands
+from swarmpy.client.errors import CommandError, rewrite_docker_commands, without_rpc_prefix
 
 Json = dict[str, Any]
 UNREACHABLE = 502
-_RPC_PREFIX = re.compile(r"rpc error: code = \w+ desc = ")
 
 
 class RequestError(Exception):
@@ -113,7 +111,7 @@ class Upstream:
 
 def _error_message(data: bytes) -> str:
     try:
-        return rewrite_docker_commands(_RPC_PREFIX.sub("", str(json.loads(data)["message"])))
+        return rewrite_docker_commands(without_rpc_prefix(str(json.loads(data)["message"])))
     except ValueError, KeyError, TypeError:
         return data.decode(errors="replace").strip()
 

@@ -65,7 +65,9 @@ def test_every_docker_flag_is_recognized(path: str, docker: Run) -> None:
 
 def test_root_help_lists_every_command(swarmpy: Run) -> None:
     text = swarmpy("--help").out
-    assert all(f"  {word} " in text for word in (*commands.TOP_LEVEL, *commands.GROUPS))
+    assert {*commands.TOP_LEVEL, *commands.GROUPS} <= set(
+        text.partition("All commands:")[2].replace(",", "").split()
+    )
     assert swarmpy().out == text
     assert swarmpy("-h").out == text
     assert "Usage:  swarmpy node COMMAND" in swarmpy("node").out

@@ -422,8 +422,7 @@ def test_stale_version_reports_daemon_error(daemon: FakeDaemon, swarmpy: Run) ->
         "service", "rollback", "-d", daemon.cluster.create({"Name": "web", "TaskTemplate": {}})["ID"]
     )
     assert done.code == 1
-    assert done.err == ("Error response from daemon: rpc error: code = FailedPrecondition desc = "
-                        "service does not have a previous spec\n")  # fmt: skip
+    assert done.err == "Error response from daemon: service does not have a previous spec\n"
 
 
 @pytest.mark.parametrize("line", ["service inspect {}", "service create --name {} img", "service rm {}",

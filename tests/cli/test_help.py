@@ -13,12 +13,15 @@ from tests.cli.parsing import all_commands
 WITH_EXAMPLES = {path: command for path, command in all_commands() if command.examples}
 
 
-def test_each_command_is_in_one_section(swarmpy: Run) -> None:
-    blocks = [block.splitlines() for block in swarmpy("--help").out.split("\n\n")[2:-2]]
-    listed = [line.split()[0] for _heading, *lines in blocks for line in lines]
+def test_the_help_begins_with_a_dozen_commands_and_names_each_other_once(swarmpy: Run) -> None:
+    everyday, rest = (block.splitlines()[1:] for block in swarmpy("--help").out.split("\n\n")[2:-2])
+    paths = {path for path, _ in all_commands()}
+    assert [f"swarmpy {name.partition(' [')[0]}" in paths for name in registry.EVERYDAY] == [True] * len(
+        everyday
+    )
+    listed = [name for line in rest for name in line.rpartition("  ")[2].replace(",", "").split()]
     assert sorted(listed) == sorted([*registry.TOP_LEVEL, *registry.GROUPS])
-    assert listed[:3] == ["status", "stack", "service"]
-    assert all(len(lines) <= 10 and max(map(len, lines)) <= 80 for lines in blocks)
+    assert (len(everyday), max(map(len, everyday + rest)) <= 80) == (12, True)
 
 
 def test_the_main_commands_have_examples() -> None:

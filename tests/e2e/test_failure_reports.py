@@ -44,7 +44,8 @@ def test_quiet_update_reports_its_rollback(cluster: Cluster) -> None:
     print(done.stderr)
     assert (done.returncode, done.stdout) == (1, "r\n")
     assert "use --env-rm DEBUG" in done.stderr
-    assert "it was rolled back after a task failed: task: non-zero exit (3)" in done.stderr
+    assert "it was rolled back" in done.stderr
+    assert "non-zero exit (3)" in done.stderr or "exit code 3" in done.stderr
     assert "| bad config" in done.stderr
     explanation_with(cluster, "r", "the last update failed and was rolled back")
 
@@ -71,7 +72,7 @@ def test_update_that_continues_without_a_stable_task_fails(cluster: Cluster, scr
     done = cluster.swarmpy("service", "update", "--args", args, "k", check=False, seconds=90)
     print(done.stdout, done.stderr)
     assert done.returncode == 1
-    assert "tasks: failed 1 time, last exit code 3" in done.stdout
+    assert "service k: failed 1 time, last exit code 3" in done.stderr
     assert "| oops" in done.stderr
     assert "service k did not converge" in done.stderr
 

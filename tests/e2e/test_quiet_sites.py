@@ -51,6 +51,8 @@ def test_a_broken_site_is_reported_and_can_still_be_changed(tmp_path):
         stacks = [f"--stack={name}" for name in SITES]
         token = cluster.swarmpy("user", "create", "ci", "--role=deployer", *stacks).stdout.strip()
         ci = Outsider(cluster, tmp_path, token, "m1")
+        for name in SITES:
+            cluster.swarmpy("grant", "add", name, f"host={name}.test")
         with ThreadPoolExecutor() as pool:
             list(pool.map(deploy, SITES))
         for name in SITES:

@@ -1,14 +1,20 @@
 """An owner's terminal on a simulated cluster with default settings: the real CLI, API, leader and agents."""
 
 import asyncio
+import math
 import re
 from contextlib import chdir, suppress
 from functools import partial
+from hashlib import sha256
 from pathlib import Path
 
+from swarmpy.cli.commands.service import image_registry
+from swarmpy.cli.format import progress
+from swarmpy.model.streams.bind_sources import Source
 from swarmpy.sim.fakes.containers import Behaviour
 from swarmpy.sim.fakes.snapshots.restic import frozen_containers
 from swarmpy.sim.fakes.terminal import simulated_clients
+from swarmpy.sim.fakes.volumes import SimBindSources
 from swarmpy.sim.mutants.base import patched
 from swarmpy.sim.scenarios.owner import SHORTCUTS, OwnerScenario
 from swarmpy.sim.workloads.owner import OWNER
@@ -36,7 +42,7 @@ class Terminal(OwnerScenario):
         return self._state
 
     def _behaviour(self, image):
-        if image.endswith(":crash"):
+        if ":crash" in image:
             return Behaviour(runs_for=(0.1, 0.1), exit_code=1, output=CRASH_LOG)
         if "migrate" in image:
             return Behaviour(runs_for=(1.0, 1.0))
@@ -107,9 +113,28 @@ class Terminal(OwnerScenario):
         return text
 
 
+def _look_up(_client, image, *_):
+    return {"Descriptor": {"digest": f"sha256:{sha256(image.encode()).hexdigest()}"}}
+
+
+async def _inspect(_sources, path, *, details=True):
+    if not path.startswith("/etc/"):
+        return Source()
+    return Source(kind="file", digest=sha256(path.encode()).hexdigest() if details else "")
+
+
+_OUTSIDE = [
+    (image_registry, "_describe", _look_up),
+    (SimBindSources, "inspect", _inspect),
+    (SimBindSources, "examine", _inspect),
+    (progress, "SILENCE", math.inf),
+]
+"""The registry has every image, and the nodes have no bind source but the files in /etc. A wait prints no lines
+about its steps, which would depend on the simulator's timing.
+"""
 _VARYING = (
     (r"\b(?=[a-z]*\d)(?:[a-z0-9]{25}|[a-z0-9]{12}|[0-9a-f]{64})\b", "ID"),
-    (r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?:Z| UTC)?|\b\d\d:\d\d:\d\d\b", "TIME"),
+    (r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?:Z| UTC)?|\b\d\d:\d\d:\d\d\b|\d{8}-\d{6}", "TIME"),
     (r"(?i)(?:less than an?|about an?|\d+) (?:second|minute|hour)s? ago", "AGO"),
     (r"\b\d+(?:\.\d+)? ?(?:s|ms|k?B)\b", "N"),
     (r"(?<=\S)  +", "  "),
@@ -119,7 +144,7 @@ _VARYING = (
 def run(folder, script, workers=0):
     """Run `script(terminal)` in `folder`, and return the terminal."""
     terminal = Terminal(folder, script, workers)
-    with simulated_clients(), patched(SHORTCUTS), chdir(folder):
+    with simulated_clients(), patched([*SHORTCUTS, *_OUTSIDE]), chdir(folder):
         outcome = terminal.run()
     assert outcome.violation is None, outcome.violation
     return terminal

@@ -133,7 +133,9 @@ def _checkpoint(state: ClusterState, service: Service) -> render.Json:
     """Return the fields that a checkpoint adds. While it is put back, clients have no reason to give up."""
     fields: render.Json = {}
     if note := checkpoints.progress_note(state, service):
-        fields["checkpoint"] = note
+        checkpoint = checkpoints.of_service(state, service.name)
+        is_routine = checkpoint is not None and checkpoint.phase in ("copying", "ready")
+        fields["copying" if is_routine else "checkpoint"] = note
     if checkpoints.is_at_work(state, service):
         fields |= {"converged": False, "gave_up": False, "pending": ""}
     return fields

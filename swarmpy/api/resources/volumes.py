@@ -1,9 +1,10 @@
 """`/swarmpy/v1/volumes`: the node-local volumes of all nodes. Docker's `/volumes` is the local Engine's."""
 
+import asyncio
 import re
 import struct
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from itertools import chain
 from typing import Any
 
@@ -22,12 +23,13 @@ from swarmpy.api.volumes.operations import VolumeOperations
 from swarmpy.model.commands import CancelMove, ForgetVolume
 from swarmpy.model.errors import ClusterError, NotFound
 from swarmpy.model.objects import Node, Volume
+from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volume_lifecycle.notes import describe_move
 from swarmpy.plan.volumes import replicas
-from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
+from swarmpy.plan.volumes.mounts import is_moving, node_name, stopping_users, tasks_using
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.kept_data import Kept
 lazy from swarmpy.plan.access.view import Visibility
@@ -41,6 +43,9 @@ _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{1,254}")
 REMOVED = "volume removed"
 FORGOTTEN = "volume forgotten"
 """The audit phrases of a removal, and of one that drops only the record of a volume."""
+
+STOP_MARGIN = 30.0
+"""Seconds for which a removal waits for a stopping task, beyond its grace period."""
 
 
 class Output:
@@ -173,8 +178,8 @@ class VolumesApi:
         name = request.match_info["id"]
         reference = request.query.get("node", "")
         with plain_errors():
-            state = await self._context.control().read_state()
             force = strict_flag(request, "force")
+            state = await self._after_stops(name)
             kept = Kept()
             if removal := replicated.removal(state, name, reference, force=force):
                 if (
@@ -196,6 +201,17 @@ class VolumesApi:
                 )
                 await audit(request, REMOVED, volume=name, node=node.hostname, force=force)
         return render.json_response(_remarks(kept)) if kept.notes or kept.warnings else web.Response()
+
+    async def _after_stops(self, name: str) -> ClusterState:
+        """Return the state once the volume's stopping tasks have ended, or have had their time for that."""
+        control = self._context.control()
+        state = await control.read_state()
+        graces = (task.view.container.stop_grace_period or 0 for task in stopping_users(state, name))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(max(graces, default=0) / SECOND + STOP_MARGIN):
+                while stopping_users(state, name):
+                    state = await control.wait_changed(state.version, timeout=STOP_MARGIN)
+        return state
 
     async def move(self, request: web.Request) -> web.StreamResponse:
         """Move a volume to the node ?to=, and stream the progress."""

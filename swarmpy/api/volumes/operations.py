@@ -29,7 +29,7 @@ from swarmpy.plan.volume_lifecycle.moves import services_needing
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.affinity import shared_by
 from swarmpy.plan.volumes.copies import is_superseded, occupied_message
-from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
+from swarmpy.plan.volumes.mounts import in_use_advice, is_moving, node_name, tasks_using
 from swarmpy.ports import ControlPlane, Stream
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import open_call
@@ -255,8 +255,9 @@ def _check_not_dormant(state: ClusterState, name: str, node: Node) -> None:
         )
 
 
-def _check_unused(state: ClusterState, name: str, node: Node, advice: str) -> None:
+def _check_unused(state: ClusterState, name: str, node: Node, advice: str = "") -> None:
     if tasks := tasks_using(state, name, node.id):
+        advice = advice or in_use_advice(state, tasks[0])
         raise FailedPrecondition(
             f"volume {name} on node {node.hostname} is in use by task {tasks[0].name}: {advice}"
         )
@@ -269,7 +270,7 @@ def _check_removable(state: ClusterState, name: str, node: Node, *, force: bool)
             f"node {node.hostname} is down, so volume {name} cannot be removed: start the node"
             + (forget if state.volume_on(name, node.id) else "")
         )
-    _check_unused(state, name, node, "remove the service or its mount first")
+    _check_unused(state, name, node)
     if not force:
         _check_not_needed(state, name, node, "--force")
 
@@ -283,7 +284,7 @@ def check_deletion(state: ClusterState, volume: vs.LocalVolume, node: Node, *, f
     record = state.volume_on(volume.name, node.id)
     if record is not None and (record.hold or record.restore or is_moving(record)):
         raise FailedPrecondition(f"volume {volume.name} is being copied: try again when that has finished")
-    _check_unused(state, volume.name, node, "remove the service or its mount first")
+    _check_unused(state, volume.name, node)
     remove = f"'swarmpy volume rm --force --node {node.hostname} {volume.name}'"
     _check_not_needed(state, volume.name, node, remove)
     if not force and not is_superseded(state, record):

@@ -2,6 +2,7 @@
 
 import os
 import sys
+import time
 import unicodedata
 from collections.abc import Callable
 from typing import TextIO
@@ -10,6 +11,8 @@ from swarmpy.cli.format.human import escape_control, escape_message
 from swarmpy.cli.format.output import warn
 
 POLL_INTERVAL = 0.2
+SILENCE = 10.0
+"""Seconds without a line after which a log gets one about a step that is still under way."""
 MAX_PROGRESS_BARS = 20
 DEFAULT_COLUMNS = 80
 BAR_WIDTH = 50
@@ -27,6 +30,21 @@ class ProgressWriter:
         self._rows: dict[str, str] = {}
         self._last_output: dict[str, str] = {}
         self._printed_in_full: set[str] = set()
+        self._silent_since: dict[str, float] = {}
+
+    def update_step(self, key: str, text: str) -> None:
+        """Set the line for `key` to a step that will pass. A log gets it only after SILENCE."""
+        now = time.monotonic()
+        if not self._plain or now >= self._silent_since.setdefault(key, now) + SILENCE:
+            before = self._last_output.get(key)
+            self.update_line(key, text)
+            if self._last_output.get(key) != before:
+                self._silent_since[key] = now
+
+    def end_steps(self, key: str, text: str) -> None:
+        """Set the last line for `key`, if an earlier one was shown."""
+        if not self._plain or key in self._last_output:
+            self.update_line(key, text)
 
     def update_line(self, key: str, text: str, progress_bar: str = "") -> None:
         """Set the line for `key`, skipping the write if it is unchanged."""

@@ -10,6 +10,7 @@ argparse cannot express this syntax: it rejects values that start with a dash (`
 
 from swarmpy.cli.parser.definitions import SYNONYMS, ArgumentCountError, Command, Flag, FlagError, ParsedArgs
 from swarmpy.cli.parser.suggestions import suggest
+from swarmpy.model.text import without_passwords
 
 
 def parse(command: Command, argv: list[str], parsed: ParsedArgs) -> ParsedArgs:
@@ -107,7 +108,8 @@ def _set_value(flag: Flag, text: str, parsed: ParsedArgs) -> None:
     try:
         value = flag.kind.parse(text)
     except ValueError as error:
-        raise FlagError(f'invalid argument "{text}" for "{flag.display_name}" flag: {error}') from None
+        shown = without_passwords(text)
+        raise FlagError(f'invalid argument "{shown}" for "{flag.display_name}" flag: {error}') from None
     if flag.kind.many:
         parsed.values[flag.name].extend(value if isinstance(value, list) else [value])
     else:

@@ -4,7 +4,7 @@ import os
 import textwrap
 
 from swarmpy.cli.parser.definitions import SYNONYMS, Command, CommandGroup, Flag
-from swarmpy.cli.parser.registry import GLOBAL_FLAGS, SECTIONS, summary
+from swarmpy.cli.parser.registry import EVERYDAY, GLOBAL_FLAGS, SECTIONS
 
 
 def terminal_width() -> int:
@@ -88,8 +88,12 @@ def group_help(group: CommandGroup) -> str:
 def root_help() -> str:
     """Return the top-level help."""
     lines = ["Usage:  swarmpy [OPTIONS] COMMAND", "", "Run containers across a cluster of hosts"]
-    name_width = max(len(name) for names in SECTIONS.values() for name in names)
+    lines += ["", "Everyday commands:", *_format_commands([*EVERYDAY.items()], max(map(len, EVERYDAY)))]
+    lines += ["", "All commands:"]
+    column = max(map(len, SECTIONS)) + 4
     for heading, names in SECTIONS.items():
-        lines += ["", f"{heading}:", *_format_commands([(name, summary(name)) for name in names], name_width)]
+        width = max(terminal_width() - column, 24)
+        first, *rest = textwrap.wrap(", ".join(names), width, break_on_hyphens=False)
+        lines += [f"  {heading}".ljust(column) + first, *(" " * column + text for text in rest)]
     lines += ["", "Options:", *_format_flags(GLOBAL_FLAGS)]
     return "\n".join([*lines, "", "Run 'swarmpy COMMAND --help' for more information on a command."])

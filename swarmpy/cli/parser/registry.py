@@ -93,6 +93,21 @@ TOP_LEVEL = {
     "completion": ("Print a shell completion script", "swarmpy.cli.commands.system.table"),
 }
 
+EVERYDAY = {
+    "status [NAME]": "Check the cluster, a stack or a service",
+    "stack deploy": "Deploy a Compose project",
+    "stack logs": "Show the logs of its services",
+    "stack history": "List its releases",
+    "stack rollback": "Return to an earlier release, with or without data",
+    "stack follow": "Deploy each push to a git branch",
+    "service restart": "Restart a service",
+    "exec": "Run a command in a running task",
+    "run": "Run a one-off command in a new task",
+    "snapshot restore": "Get a volume's earlier data back",
+    "init": "Create a cluster on this machine",
+    "node add": "Add a machine over ssh",
+}
+"""What `swarmpy --help` shows first. It only names the other commands."""
 SECTIONS = {
     "Start here": ("status",),
     "Deploy": ("stack", "service", "route", "secret", "config", "volume", "network", "image", "run"),

@@ -56,4 +56,4 @@ class CheckpointsApi:
             raise FailedPrecondition("the image is back, but the copy of the data was given up")
         if checkpoint.phase != "restored":
             raise FailedPrecondition(f"the image is back, but not the data: {checkpoint.reason}")
-        return checkpoints.describe(checkpoint)
+        return checkpoints.describe(state, checkpoint)

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from importlib import import_module
 from typing import Any
 
+from swarmpy.model.text import without_passwords
+
 PREFIX = "io.swarmpy."
 _JOBS = ("replicated-job", "global-job")
 _FLAGS = {"routes": "route"}
@@ -60,7 +62,9 @@ def check(labels: Mapping[str, str], mode: str) -> None:
         try:
             parse(name, text)
         except ValueError as error:
-            raise LabelError(label, f"invalid label {label}={text[:200]}: {error}") from None
+            raise LabelError(
+                label, f"invalid label {label}={without_passwords(text)[:200]}: {error}"
+            ) from None
         if name.startswith("schedule-") and f"{PREFIX}schedule" not in labels:
             raise LabelError(
                 label, f"{label} (--{name}) needs a schedule: add {PREFIX}schedule (--schedule), or remove it"

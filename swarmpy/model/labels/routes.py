@@ -11,6 +11,7 @@ lazy from ipaddress import ip_network
 
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.syntax.durations import NANOSECONDS, parse_duration
+from swarmpy.model.text import without_passwords
 
 LABEL = ROUTES_LABEL
 """Service label: routes separated by semicolons or line breaks."""
@@ -173,7 +174,7 @@ def serving(routes: Sequence[Route], wanted: Route) -> Route | None:
 
 
 def _quoted(text: str) -> str:
-    return ascii(text[:60])
+    return ascii(without_passwords(text)[:60])
 
 
 def parse_host(text: str) -> str:

@@ -73,6 +73,8 @@ class Mask:
         )
         self._public = set(public)
         self._wording = set(status_text.PHRASES)
+        self._settings = frozenset[str]()
+        """The secrets that are stored only under names that suggest no credential."""
 
     @classmethod
     def of(
@@ -82,13 +84,19 @@ class Mask:
         entries = settings.entries(previews=bool(follow.parent))
         secrets = [value for _, name, value in entries if not name or not is_harmless(name, value)]
         mask = cls([*secrets, repository.token], [follow.parent, follow.branch, *settings.files])
+        credentials = {value for _, name, value in entries if not name or suggests_credential(name)}
+        mask._settings = mask.secrets - Mask([*credentials, repository.token]).secrets
         mask.reveal(word for path, name, _ in entries for word in (path, name))
         mask.reveal_stack(state, follow.id)
         return mask
 
     def reveal(self, names: Iterable[str]) -> None:
-        """Add public names. Masking a part of one would only tell its readers the value."""
+        """Add public names. Masking a part of one would only tell its readers the value.
+
+        A setting that is the name of a service in the Compose file is no secret at all.
+        """
         self._public.update(names)
+        self.secrets -= {word for word in self._settings if f"services.{word}" in self._public}
 
     def reveal_spec(self, spec: ServiceSpec) -> None:
         """Add the names and paths of a service."""

@@ -17,7 +17,6 @@ from swarmpy.plan.lookup.routes import cluster_settings, is_waiting, taken
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
-from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
 NEARLY_FULL = 0.8
@@ -151,29 +150,20 @@ def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator
     spec = new.view
     at_once = not spec.is_global and 0 < spec.replicas <= (spec.update.parallelism or spec.replicas)
     overlaps = new.update_order == "start-first" or (wants_canary(spec) and runs_other_program(old, new))
-    if old.spec_version != new.spec_version and at_once and not overlaps:
+    if old.spec_version != new.spec_version and at_once and not overlaps and _could_overlap(state, new):
         hold = min((one.hold_timeout for one in spec.routes if not one.redirect), default=0)
         outcome = (
             f"requests wait meanwhile, and get 503 after {hold} s" if hold else "requests get 503 meanwhile"
         )
-        remedy = _how_to_overlap(state, new)
+        remedy = "use --update-order start-first, or more replicas"
         yield f"this update stops all tasks before their replacements run, so {outcome}: {remedy}"
 
 
-def _how_to_overlap(state: ClusterState, service: Service) -> str:
-    """Advise how to keep a task of the service running during an update.
-
-    Neither start-first nor more replicas help the single writer of a volume.
-    """
+def _could_overlap(state: ClusterState, service: Service) -> bool:
+    """Return whether two of its tasks can run side by side. Otherwise stop-first is the safe choice."""
     sample = new_task(state.at, state, service, 1, origin="volume")
-    if has_one_replica(service) and (names := exclusive_volumes(state, service, sample)):
-        return (
-            "a database needs that, even SQLite; otherwise, if two tasks can use volume "
-            f"{listed(names)} at the same time, set --volume-affinity shared"
-        )
-    is_exclusive = service.view.may_be_exclusive(service.shared_names)
-    condition = "if two tasks can share its mounts, devices and ports, " if is_exclusive else ""
-    return f"{condition}use --update-order start-first, or more replicas"
+    is_only_writer = has_one_replica(service) and exclusive_volumes(state, service, sample)
+    return not is_only_writer and not service.view.may_be_exclusive(service.shared_names)
 
 
 def _address_warning(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:

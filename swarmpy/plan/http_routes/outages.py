@@ -63,7 +63,9 @@ def _advice(state: ClusterState, service: Service) -> str:
         return f"run 'swarmpy service scale {service.name}=1'"
     checkpoint = checkpoints.awaiting_repair(state, service)
     if checkpoint is not None and checkpoint.image == checkpoints.image_of(service.spec):
-        return f"if this version cannot read the migrated data, {checkpoints.restore_advice(checkpoint)}"
+        return (
+            f"if this version cannot read the migrated data, {checkpoints.restore_advice(state, checkpoint)}"
+        )
     if (
         update is not None
         and update.state == PAUSED

@@ -84,7 +84,7 @@ def fail_update(
     checkpoint = checkpoints.awaiting_repair(state, service)
     advice = ""
     if checkpoint is not None:
-        advice = f"; if the data was migrated, {checkpoints.restore_advice(checkpoint)}"
+        advice = f"; if the data was migrated, {checkpoints.restore_advice(state, checkpoint)}"
     if status.state == ROLLBACK_STARTED:
         return _pause(service, status, ROLLBACK_PAUSED, f"rollback paused {reason}{advice}")
     if failure_action(state, service) != "rollback":
@@ -98,7 +98,7 @@ def fail_update(
         if not _stack_rolls_back(state, service):
             reason += f"; {migration_note(source, rollback_command(state, service))}"
             if checkpoint is not None:
-                advice = f"; otherwise {checkpoints.restore_advice(checkpoint)}"
+                advice = f"; otherwise {checkpoints.restore_advice(state, checkpoint)}"
         return _pause(service, status, PAUSED, f"update paused {reason}{advice}")
     try:
         rolled_back = _roll_back(now, state, service, f"{MESSAGE_ROLLED_BACK} {reason}{advice}")

@@ -14,6 +14,7 @@ from swarmpy.model.labels.snapshots import is_excluded, matches
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import BindSource, Service, Task, Volume
 from swarmpy.model.snapshots import is_path
+from swarmpy.model.storage import noun_of
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import folders
 from swarmpy.plan.volumes.data import Storage, classify, is_database
@@ -78,7 +79,7 @@ def obstacle(state: ClusterState, data: Mapping[Key, Data], stored: Set[Key], be
         if item.is_database and item.stays and key in stored:
             return f"{where} holds a database, and goes back only if it is named, because {item.stays}"
         if key not in stored and (item.is_database or not (item.is_optional or item.stays)):
-            return f"the snapshot lacks {'the database in' if item.is_database else 'volume'} {where}"
+            return f"the snapshot lacks {'the database in' if item.is_database else noun_of(key[0])} {where}"
     return ""
 
 

@@ -284,9 +284,27 @@ def _deeds(state: ClusterState, release: Release, services: Collection[str]) -> 
     for old, new in _changes(state, release):
         if is_unscheduled_job(_view(new)):
             yield f"ran job {new.name}"
-        elif old is not None and new.name in services:
-            before, after = (_view(spec).task_template.container for spec in (old, new))
-            names = {item.partition("=")[0] for item in set(before.env) ^ set(after.env)}
-            names.update(item.name for item in set(before.files) ^ set(after.files) if item.kind == "secret")
-            if names:
-                yield f"changed {', '.join(sorted(names))} of service {new.name}"
+        elif old is not None and new.name in services and (names := _lasting_changes(state, release, new)):
+            yield f"changed {', '.join(sorted(names))} of service {new.name}"
+
+
+def _lasting_changes(state: ClusterState, release: Release, new: ReleaseSpec) -> set[str]:
+    """Return the variables and secrets to which the release gave the values that the service has now.
+
+    A service that failed a release may have rolled itself back, so the version before that counts too.
+    """
+    names = None
+    for earlier, spec in reversed(history.versions_of(state, release.stack, new.name)):
+        if earlier.number < release.number:
+            differing = _differing(_view(spec), _view(new))
+            names = differing if names is None else names & differing
+            if new.name not in earlier.failed:
+                break
+    service = state.service_named(new.name)
+    return (names or set()) - (_differing(_view(new), service.view) if service else set())
+
+
+def _differing(one: ServiceSpec, other: ServiceSpec) -> set[str]:
+    before, after = one.task_template.container, other.task_template.container
+    names = {item.partition("=")[0] for item in set(before.env) ^ set(after.env)}
+    return names | {item.name for item in set(before.files) ^ set(after.files) if item.kind == "secret"}

@@ -7,6 +7,7 @@ from swarmpy.model.objects import Checkpoint, Service, Task
 from swarmpy.model.specs import SECOND, service_view
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
@@ -83,12 +84,15 @@ def time_of(checkpoint: Checkpoint) -> str:
     return f"{datetime.fromtimestamp(checkpoint.taken_at // SECOND, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
-def restore_advice(checkpoint: Checkpoint) -> str:
-    """Return the command that brings back image and data, and what it loses."""
-    return (
+def restore_advice(state: ClusterState, checkpoint: Checkpoint) -> str:
+    """Return the command that brings back image and data, and what it loses. It needs the copy's node."""
+    advice = (
         f"run 'swarmpy service restore {checkpoint.service}' to return to the image and the data of "
         f"{time_of(checkpoint)}, without what was written since"
     )
+    if is_reachable(state.nodes.get(checkpoint.node_id)):
+        return advice
+    return f"bring back node {node_name(state, checkpoint.node_id)}, which has the copy, and then {advice}"
 
 
 def awaiting_repair(state: ClusterState, service: Service) -> Checkpoint | None:
@@ -99,7 +103,7 @@ def awaiting_repair(state: ClusterState, service: Service) -> Checkpoint | None:
     return checkpoint
 
 
-def describe(checkpoint: Checkpoint) -> str:
+def describe(state: ClusterState, checkpoint: Checkpoint) -> str:
     """Say what is being done with the volumes, or what came of it."""
     volumes = subject(checkpoint)
     match checkpoint.phase:
@@ -118,7 +122,9 @@ def describe(checkpoint: Checkpoint) -> str:
                 f"the data of {time_of(checkpoint)} is back in {volumes}, and what it replaced is kept in "
                 f"{subject(checkpoint, checkpoint.suffix)}"
             )
-    return f"a copy of {volumes} is kept: {restore_advice(checkpoint)}"
+    if not is_reachable(state.nodes.get(checkpoint.node_id)):
+        return f"a copy of {volumes} is out of reach, on node {node_name(state, checkpoint.node_id)}"
+    return f"a copy of {volumes} is kept: {restore_advice(state, checkpoint)}"
 
 
 def progress_note(state: ClusterState, service: Service) -> str:
@@ -131,5 +137,5 @@ def progress_note(state: ClusterState, service: Service) -> str:
         if update is None or update.completed_at or checkpoint.since < update.started_at:
             return ""
     elif problem := sickness.describe(state.nodes.get(checkpoint.node_id)):
-        return f"{describe(checkpoint)}; that waits, because {problem}"
-    return describe(checkpoint)
+        return f"{describe(state, checkpoint)}; that waits, because {problem}"
+    return describe(state, checkpoint)

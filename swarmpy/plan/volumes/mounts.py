@@ -10,9 +10,10 @@ from swarmpy.model import storage
 from swarmpy.model.ids import ID_LENGTH, volume_id
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.volumes import BORROWED_LABEL, DISPOSABLE_LABEL, IMAGE_PATH_LABEL
-from swarmpy.model.lifecycle import holds_resources
+from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import NodeDescription, Service, Task, Volume, VolumeUser
 from swarmpy.model.specs import ContainerSpec, Mount, template_view
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_container
 from swarmpy.state.cluster_state import ClusterState
 
@@ -156,6 +157,26 @@ def tasks_using(state: ClusterState, name: str, node_id: str) -> list[Task]:
         for task in state.tasks_on(node_id)
         if holds_resources(task.status.state) and mounts_name(state, task, name, node_id)
     ]
+
+
+def stopping_users(state: ClusterState, name: str) -> list[Task]:
+    """Return the tasks that use a volume of this name and are being stopped by a node that is up."""
+    nodes = (state.nodes.get(volume.node_id) for volume in state.volumes_named(name))
+    users = (
+        task for node in nodes if node and is_reachable(node) for task in tasks_using(state, name, node.id)
+    )
+    return [task for task in users if _is_stopping(state, task)]
+
+
+def _is_stopping(state: ClusterState, task: Task) -> bool:
+    return task.desired > TaskState.RUNNING or task.source_id not in state.services
+
+
+def in_use_advice(state: ClusterState, task: Task) -> str:
+    """Return what frees a volume that the task uses."""
+    if _is_stopping(state, task):
+        return "it is still stopping, so try again when it has ended"
+    return "remove the service or its mount first"
 
 
 def is_quiesced(state: ClusterState, name: str, node_id: str) -> bool:

@@ -83,7 +83,7 @@ def test_rm_continues_after_failures(daemon: FakeDaemon, swarmpy: Run) -> None:
     assert (done.code, done.out) == (1, "back10\n")
     assert done.err.splitlines() == [
         "Error response from daemon: network nope not found",
-        "Error response from daemon: rpc error: code = FailedPrecondition desc = network "
+        "Error response from daemon: network "
         f"{NET_A} is in use by service {next(iter(daemon.cluster.services))}",
     ]
     done = swarmpy("network", "rm", "-f", "nope", "back9")

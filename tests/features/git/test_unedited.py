@@ -93,7 +93,7 @@ def test_an_admin_can_store_a_catch_all_route(commits):
 @pytest.mark.parametrize("text", [ANCHORED, EXTENDED, LABELLED])
 def test_a_route_overrides_the_files_and_its_copies(commits, text):
     commits.follow("web=shop.test")
-    assert "a setting applies (route shop.test)" in commits.push(text)
+    commits.push(text)
     assert routes(commits) == {"s_web": "shop.test,port=81,allow=10.0.0.0/8"}
 
 

@@ -240,3 +240,10 @@ async def test_a_change_that_misses_a_stored_file_says_so_with_the_command(follo
 async def test_variables_for_previews_that_are_off_get_a_warning(followed):
     _, reply = await followed.call("POST", ENV, {"previews": True, "values": {"KEY": "new"}})
     assert "previews are off" in reply["warnings"][0]
+
+
+def test_a_setting_that_names_a_service_is_not_masked_but_a_password_is():
+    h = Upgraded(variables={"BACKEND": "office", "DB_USER": "store", "DB_PASSWORD": "store"})
+    mask = Mask.of(h.state, h.state.follows["shop"], REPOSITORY, h.settings)
+    mask.reveal(["services.office", "services.store"])
+    assert mask.apply("office waits for store") == "office waits for ***"

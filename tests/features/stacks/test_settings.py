@@ -44,9 +44,9 @@ def run(rig, deploy, tmp_path, capfd):
 
 
 async def test_a_route_from_a_flag_stays_until_it_is_removed(rig, run):
-    assert "a setting applies (route a.test)" in await run("--plan", "--route", "web=a.test", text=PLAIN)
+    assert "+ service shop_web" in await run("--plan", "--route", "web=a.test", text=PLAIN)
     assert not rig.control.current.stack_settings.rows
-    assert "port 8080 is not published" in await run("--route", "web=a.test", text=PLAIN)
+    assert "its route replaces port 8080" in await run("--route", "web=a.test", text=PLAIN)
     await run("service", "update", "-d", "--route-add", "b.test,port=80", "shop_web")
     await run(text=PLAIN)
     releases = len(rig.control.current.releases)

@@ -85,7 +85,7 @@ def with_both_clis(shop: Shop) -> None:
     shop.deploy("blog", "--route", "web=blog.test,tls=off")
     shop.run("service", "update", "-d", "--route-add", "www.test,port=80,tls=off", "blog_web")
     routes = shop.routes("blog_web")
-    assert "a setting applies (route www.test" in shop.deploy("blog", "--plan")
+    assert "route www.test" in shop.run("stack", "settings", "blog")
     assert "is up to date" in shop.deploy("blog")
     shop.docker("service", "scale", "-d", "blog_web=0")
     assert "blog_web scaled to 0" in shop.run("stack", "settings", "blog")

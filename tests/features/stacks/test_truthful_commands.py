@@ -71,7 +71,7 @@ async def test_repeated_warnings_shrink_to_one_line(deploy):
     assert len(warnings((await deploy())[1])) == 2
     *new, repeated = warnings((await deploy(text="\n\n" + FILE % "2$NOT_SET"))[1])
     assert ["variable NOT_SET is not set" in line for line in new] == [True]
-    assert repeated == "2 warnings of the last deployment still apply: see --all-warnings"
+    assert repeated == "2 earlier warnings: see --all-warnings"
     assert len(warnings((await deploy("--all-warnings"))[1])) == 2
 
 

@@ -212,8 +212,8 @@ async def test_a_user_learns_nothing_of_other_stacks(site):
     _, text, report = await site.status(user=site.team.guest)
     assert "Next, for an admin, on host2" in text
     assert "billing" not in str(report)
-    for name in ("billing", "nothing"):
-        refusal = f"Error response from daemon: stack {name} not found: see 'swarmpy stack ls'\n"
+    for name in ("billing", "billing_web", "nothing"):
+        refusal = f"Error response from daemon: stack or service {name} not found: see 'swarmpy service ls'\n"
         assert await site.team.run("swarmpy", site.team.guest, "status", name) == (1, refusal)
 
 

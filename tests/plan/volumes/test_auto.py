@@ -255,7 +255,7 @@ def test_loss_of_an_anonymous_volume_is_announced_without_auto(cluster):
 def test_scaling_that_asks_for_an_empty_volume_says_so(cluster):
     cluster.deploy(stateful())
     [warning] = cluster.deploy(stateful(replicas=2, affinity="required"))
-    assert warning.startswith("volume data is not replicated")
+    assert warning.startswith("volume data has one writer")
 
 
 @pytest.mark.parametrize("stopped_first", [False, True])
@@ -266,7 +266,7 @@ def test_scaling_that_asks_for_an_empty_volume_says_so(cluster):
 def test_a_database_gets_no_second_replica(cluster, change, stopped_first):
     cluster.deploy(stateful())
     cluster.deploy(stateful(replicas=0 if stopped_first else 1))
-    with pytest.raises(FailedPrecondition, match=r"volume data is not replicated.*--volume-affinity shared"):
+    with pytest.raises(FailedPrecondition, match=r"volume data has one writer.*--volume-affinity shared"):
         cluster.deploy(json.dumps(json.loads(stateful()) | change))
 
 

@@ -150,7 +150,7 @@ def test_only_the_volume_with_another_writer_is_shared(cluster):
     service = cluster.service("web")
     assert exclusive_volumes(cluster.state, service, cluster.slots("web")[0]) == {"sqlite"}
     assert service.update_order == "stop-first"
-    with pytest.raises(FailedPrecondition, match="volume sqlite is not replicated"):
+    with pytest.raises(FailedPrecondition, match="volume sqlite has one writer"):
         cluster.deploy(web(2, mounts=mounts))
 
 

@@ -25,11 +25,16 @@ def explain(parsed: ParsedArgs) -> int:
     response = client.get("/swarmpy/v1/explain", ref=parsed.args[0])
     if wants_json(parsed):
         echo_verbatim(go_json(response))
-        return 0
+    else:
+        print_explanation(client, response)
+    return 0
+
+
+def print_explanation(client: Client, response: dict[str, Any]) -> None:
+    """Print an explanation, and the last log lines of the task that it blames."""
     echo_lines(format_explanation(response))
     if log_lines := last_log_lines(client.host, response.get("log_task", "")):
         echo("\n".join(["", *log_lines]))
-    return 0
 
 
 _KNOWN_KEYS = {

@@ -65,7 +65,7 @@ def _before_update(
     image = image_of(new.requested.spec)
     if last is not None and last.has_copy:
         if image == last.image:
-            return [], _rollback_warnings(last)
+            return [], _rollback_warnings(state, last)
         if not (last.served_at or lifecycle.serves(now, state, old)) or _is_unproven(old):
             kept = f"{checkpoints.subject(last)} from {checkpoints.time_of(last)}"
             return [], [f"no new copy replaces that of {kept}, because the last update has not succeeded"]
@@ -73,19 +73,19 @@ def _before_update(
         if image == image_of(old.previous_spec):
             return [], []
         skipped = replace(wanted, phase="skipped", reason="the last update has not succeeded")
-        return [], [checkpoints.describe(skipped)]
+        return [], [checkpoints.describe(state, skipped)]
     changes: list[Change] = [Put(wanted, f"service {old.name} gets a new image")]
     if last is not None and last.phase != "restored":  # that one stays, to be notified
         changes.append(lifecycle.enter(now, last, "discarding"))
     return changes, []
 
 
-def _rollback_warnings(checkpoint: Checkpoint) -> list[str]:
+def _rollback_warnings(state: ClusterState, checkpoint: Checkpoint) -> list[str]:
     if checkpoint.phase == "trial":
         return []
     return [
         f"the newer image may have migrated the data in {checkpoints.subject(checkpoint)}: if this one "
-        f"cannot read it, {checkpoints.restore_advice(checkpoint)}"
+        f"cannot read it, {checkpoints.restore_advice(state, checkpoint)}"
     ]
 
 
@@ -124,7 +124,8 @@ def _restorable(state: ClusterState, service: Service) -> Checkpoint:
         )
     if not checkpoint.has_copy:
         raise FailedPrecondition(
-            f"service {service.name} has no checkpoint to return to: {checkpoints.describe(checkpoint)}"
+            f"service {service.name} has no checkpoint to return to: "
+            f"{checkpoints.describe(state, checkpoint)}"
         )
     return checkpoint
 

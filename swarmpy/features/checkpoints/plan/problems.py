@@ -22,7 +22,7 @@ def checkpoint_problems(facts: Facts) -> Iterator[Problem]:
 
 
 def _problem(facts: Facts, checkpoint: Checkpoint, service: Service) -> Problem | None:
-    detail = checkpoints.describe(checkpoint)
+    detail = checkpoints.describe(facts.state, checkpoint)
     occurred_at = 0
     if checkpoint.phase == "restored" and not checkpoint.requested:
         names = " ".join(name + checkpoint.suffix for name in checkpoint.volumes)
@@ -39,7 +39,8 @@ def _problem(facts: Facts, checkpoint: Checkpoint, service: Service) -> Problem 
     elif checkpoint.phase == "kept" and not checkpoint.served_at and _has_failed(facts, checkpoint, service):
         label = "Data may have been migrated"
         detail = f"the copy of {checkpoints.subject(checkpoint)} was not put back: {checkpoint.reason}"
-        fix = f"deploy a version that can read the data, or {checkpoints.restore_advice(checkpoint)}"
+        restore = checkpoints.restore_advice(facts.state, checkpoint)
+        fix = f"deploy a version that can read the data, or {restore}"
     else:
         return None
     return Problem(
@@ -66,6 +67,6 @@ def _has_failed(facts: Facts, checkpoint: Checkpoint, service: Service) -> bool:
 def service_notes(_now: int, state: ClusterState, service: Service) -> Iterator[str]:
     """Yield the state of the service's checkpoint."""
     if checkpoint := checkpoints.of_service(state, service.name):
-        yield checkpoints.describe(checkpoint)
+        yield checkpoints.describe(state, checkpoint)
         if checkpoint.phase == "kept" and not checkpoint.served_at:
             yield f"the copy is not put back unasked, because {checkpoint.reason}"

@@ -76,7 +76,9 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
             *env_files.warnings(project),
             *sources.env_warnings(project, options),
             *stack.warnings,
-            *compose.explain_updates(stack, options.stack, options.deployed),
+            *compose.explain_updates(
+                stack, options.stack, options.deployed, is_known=options.recorded is not None
+            ),
         ]
         with problems.noted():
             placeholders.check_files(project)

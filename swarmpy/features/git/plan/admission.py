@@ -376,7 +376,7 @@ def settled(now: int, state: ClusterState) -> list[Change]:
 def _with_remarks(state: ClusterState, build: Build, release: Release) -> Build:
     """Append the release's warnings and notes to the build's log, such as a skipped checkpoint."""
     warnings = sorted(
-        f"Warning: service {item.service}: {checkpoints.describe(item)}\n"
+        f"Warning: service {item.service}: {checkpoints.describe(state, item)}\n"
         for item in state.checkpoints
         if item.stack == build.stack and item.phase == "skipped" and item.since >= release.created_at
     )

@@ -107,7 +107,11 @@ def _entries(query: RecordQuery, reference: str) -> list[timeline.Entry]:
 
 
 def _releases(query: RecordQuery, stack: str) -> list[timeline.Entry]:
-    found = [events.of_release(one) for one in releases_of(query.state, stack) if one.source != "existing"]
+    found = [
+        events.of_release(query.state, one)
+        for one in releases_of(query.state, stack)
+        if one.source != "existing"
+    ]
     found = [replace(event, end=query.now) if event.ongoing else event for event in found]
     hours = {hour for event in found for hour in range(event.at - event.at % HOUR, event.end + 1, HOUR)}
     spans = [Span("hours", hour, hour + 1) for hour in sorted(hours)]

@@ -21,7 +21,7 @@ from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.failures import failure_message, is_failure, log_task, without_check_output
 from swarmpy.plan.problems.nodes import outage_reason
 from swarmpy.plan.releases import route_protection
-from swarmpy.plan.releases.history import releases_of
+from swarmpy.plan.releases.history import releases_of, specs_of
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.waits import is_blocked
 from swarmpy.state.cluster_state import ClusterState
@@ -109,10 +109,17 @@ def _release_text(release: Release) -> str:
 def _releases(old: ClusterState, new: ClusterState) -> Iterator[Event]:
     for before, release in _changed(old.releases, new.releases):
         if release.source != "existing" and not (before and before.state == release.state):
-            event = of_release(release)
+            event = of_release(new, release)
             if _is_automatic_rollback(new, release):
                 event = replace(event, details=_details(f"automatic: {release.message}", release.reason))
             yield event
+
+
+def _only_removes(state: ClusterState, release: Release) -> bool:
+    """Return whether a release is the removal of services, as by `stack rm`, which has no outcome."""
+    if release.source != "api" or not release.specs or release.state == "failed":
+        return False
+    return specs_of(state, release).keys().isdisjoint(release.changed)
 
 
 def _is_automatic_rollback(state: ClusterState, release: Release) -> bool:
@@ -123,10 +130,13 @@ def _is_automatic_rollback(state: ClusterState, release: Release) -> bool:
     )
 
 
-def of_release(release: Release) -> Event:
+def of_release(state: ClusterState, release: Release) -> Event:
     """Return the event for a release in its present state."""
     message = release.message
-    if not message and release.changed:
+    text = _release_text(release)
+    if _only_removes(state, release):
+        text = f"release {release.number} removed {', '.join(release.changed)}"
+    elif not message and release.changed:
         message = f"changed {', '.join(release.changed)}"
     # A rollback has the commit that it returns to, which its author need not have written.
     commit = "" if release.restores else release.commit
@@ -136,10 +146,10 @@ def of_release(release: Release) -> Event:
         variant=release.id,
         at=release.created_at,
         end=max(release.created_at, release.ended_at),
-        text=_release_text(release),
+        text=text,
         details=_details(_origin(commit, release.author, message), release.reason),
         failed=release.state == "failed",
-        ongoing=release.state == "running",
+        ongoing=release.state == "running" and not _only_removes(state, release),
         release=release.number,
     )
 

@@ -14,7 +14,7 @@ from swarmpy.model.objects import Replica, ReplicatedVolume
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes import conversions, replicas
-from swarmpy.plan.volumes.mounts import new_volume, node_name, tasks_using
+from swarmpy.plan.volumes.mounts import in_use_advice, new_volume, node_name, tasks_using
 from swarmpy.plan.volumes.shared import current_copies
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.changes import Change, Delete, Put
@@ -238,7 +238,7 @@ def _remove_volume(
         )
     if not is_lost and (tasks := tasks_using(state, name, volume.node_id)):
         raise FailedPrecondition(
-            f"volume {name} is in use by task {tasks[0].name}: remove the service or its mount first"
+            f"volume {name} is in use by task {tasks[0].name}: {in_use_advice(state, tasks[0])}"
         )
     if not command.force:
         raise FailedPrecondition(

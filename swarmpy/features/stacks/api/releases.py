@@ -226,6 +226,7 @@ def summary(state: ClusterState, release: Release) -> render.Json:
         "already_failing": list(earlier_failures.unrelated_services(release)),
         "restores": release.restores or None,
         "volumes": sorted({one.name for one in release.data.volumes}) if release.data else [],
+        "has_replaced_data": release.data is not None and release.data.phase == "done",
         "created_at": render.timestamp(release.created_at),
         "ended_at": render.timestamp(release.ended_at) if release.ended_at else None,
         "images": {name: spec.image for name, spec in sorted(history.specs_of(state, release).items())},

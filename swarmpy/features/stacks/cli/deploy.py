@@ -102,7 +102,7 @@ def deploy(parsed: ParsedArgs) -> int:
             log.add(
                 f"stack {name} follows {escape_control(branch)}, whose next commit replaces this deployment"
             )
-        steps, release, known, unchecked = _submit(client, project, stack, parsed, log)
+        steps, release, known, unchecked = _submit(client, project, stack, parsed, log, record)
         if parsed.get_bool("plan"):
             report.print_plan(steps, reveal=parsed.get_bool("reveal"))
             return 0
@@ -157,7 +157,12 @@ def _load(
 
 
 def _submit(
-    client: Client, project: compose.Project, stack: compose.Stack, parsed: ParsedArgs, log: WarningLog
+    client: Client,
+    project: compose.Project,
+    stack: compose.Stack,
+    parsed: ParsedArgs,
+    log: WarningLog,
+    record: dict[str, Any],
 ) -> tuple[list[Step], int | None, list[str], list[str]]:
     """Build, pin and send the stack. Return the steps, the release's number, the known port conflicts, and
     the tags that may have moved unseen.
@@ -170,7 +175,7 @@ def _submit(
     built = _build(client, project, name, parsed, log)
     existing = list_stack_objects(client, name, "/services")
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in existing}
-    _explain_updates(stack, name, deployed)
+    _explain_updates(stack, name, deployed, is_known=record["variables"] is not None)
     own = built_images.OwnBuilds(client, existing, auth)
     reused = {} if parsed.get_bool("build") else _reuse_builds(own, project, name, stack, resolve)
     unchecked = _pin_unbuilt(own, stack.services, resolve, built, reused)
@@ -214,9 +219,9 @@ def _wait(
     releases.check_outcome(client, name, release, quiet=quiet)
 
 
-def _explain_updates(stack: compose.Stack, name: str, deployed: dict[str, Spec]) -> None:
+def _explain_updates(stack: compose.Stack, name: str, deployed: dict[str, Spec], *, is_known: bool) -> None:
     try:
-        for note in compose.explain_updates(stack, name, deployed):
+        for note in compose.explain_updates(stack, name, deployed, is_known=is_known):
             warn(f"Warning: {note}")
     except compose.ComposeError as error:
         raise CommandError(f"{error}\nNothing was changed.") from None

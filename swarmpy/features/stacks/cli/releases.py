@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from swarmpy.cli.commands.propagation import wait_for_nodes
-from swarmpy.cli.commands.service.waiting.outcome import OutcomeReporter, outages_first
+from swarmpy.cli.commands.service.waiting.outcome import OutcomeReporter, commands_in, outages_first
 from swarmpy.cli.commands.service.waiting.rollout import MAX_REDRAWN_LINES
 from swarmpy.cli.format.human import escape_control, time_ago, truncate
 from swarmpy.cli.format.output import echo, echo_lines, print_list, warn
@@ -19,6 +19,7 @@ from swarmpy.features.stacks.cli import followed, report
 from swarmpy.features.stacks.cli.handlers import list_stack_objects, validate_stack_name
 from swarmpy.features.stacks.cli.warning_log import WarningLog
 lazy from swarmpy.cli.commands.backup.times import snapshot_fields
+lazy from swarmpy.model.storage import noun_of
 
 Release = dict[str, Any]
 _HEADERS = {
@@ -157,31 +158,45 @@ def rollback(parsed: ParsedArgs) -> int:
     if reply.get("advice"):
         warn(escape_control(f"Warning: {reply['advice']}"))
     if "data" in reply:
-        echo_lines(map(escape_control, _describe_data(reply["data"], plan=plan)))
+        echo_lines(map(escape_control, _describe_data(reply["data"])))
     if plan:
         report.print_plan(steps, reveal=parsed.get_bool("reveal"))
         return 0
     report.print_steps(steps)
     if reply["release"] is None:
         echo(f"Stack {name} already has the specs of release {target['number']}; --to chooses another")
-    elif not parsed.get_bool("detach"):
-        ids = [step["id"] for step in steps if step["kind"] == "service"]
-        with outages_first(client, ids):
-            _check(name, wait(client, name, reply["release"], quiet=parsed.get_bool("quiet"))[0])
-        echo(f"Release {reply['release']} succeeded: stack {name} is back at release {target['number']}")
+    else:
+        _await_rollback(client, name, reply, parsed)
     return 0
 
 
-def _describe_data(data: dict[str, Any], *, plan: bool) -> Iterator[str]:
+def _await_rollback(client: Client, name: str, reply: dict[str, Any], parsed: ParsedArgs) -> None:
+    """Wait for a rollback. Its undo works only once it has kept the present data and replaced it."""
+    undo = reply.get("data", {}).get("undo")
+    if parsed.get_bool("detach"):
+        if undo:
+            echo(escape_control(f"Once it has replaced the data, to return to the present: {undo}"))
+        return
+    ids = [step["id"] for step in reply["steps"] if step["kind"] == "service"]
+    with outages_first(client, ids):
+        release = wait(client, name, reply["release"], quiet=parsed.get_bool("quiet"))[0]
+        if undo and release.get("has_replaced_data"):
+            echo(escape_control(f"To return to the present: {undo}"))
+        _check(name, release)
+    echo(f"Release {reply['release']} succeeded: stack {name} is back at release {reply['target']['number']}")
+
+
+def _describe_data(data: dict[str, Any]) -> Iterator[str]:
     for volume in data["volumes"]:
         yield (
-            f"~ volume {volume['name']} on {volume['node']}: its writes since {volume['taken_at'][:19]}Z "
-            f"({time_ago(volume['taken_at'])}) are {'set aside' if data['undo'] else 'lost'}"
+            f"~ {noun_of(volume['name'])} {volume['name']} on {volume['node']}: its writes since "
+            f"{volume['taken_at'][:19]}Z ({time_ago(volume['taken_at'])}) are "
+            f"{'set aside' if data['undo'] else 'lost'}"
         )
-    yield from (f"Note: volume {name} stays as it is: {reason}" for name, reason in data["left"].items())
+    yield from (
+        f"Note: {noun_of(name)} {name} stays as it is: {reason}" for name, reason in data["left"].items()
+    )
     yield from (f"Note: {note}" for note in data["notes"])
-    if data["undo"] and not plan:
-        yield f"To return to the present: {data['undo']}"
 
 
 def _warn_of_target(target: Release, releases: list[Release]) -> None:
@@ -233,6 +248,8 @@ def check_outcome(client: Client, name: str, number: int | None, *, quiet: bool 
     for release in (item for item in listed if item["number"] == number):
         if release["state"] in ("failed", "succeeded"):
             _check(name, release)
+            if release["changed"]:
+                echo(f"Release {number} succeeded")
         elif release["state"] == "running" and not release.get("awaits_promotion"):
             waits = "; ".join(f"{service}: {text}" for service, text in release["progress"].items())
             warn(escape_control(f"Warning: release {number} has not ended ({waits})"))
@@ -241,10 +258,8 @@ def check_outcome(client: Client, name: str, number: int | None, *, quiet: bool 
 def _check(name: str, release: Release) -> None:
     if release["state"] != "succeeded":
         ending = "failed" if release["state"] == "failed" else "was superseded"
-        raise CommandError(
-            f"release {release['number']} {ending}: {escape_control(release['reason'])}\n"
-            f"  see 'swarmpy stack history {name}' and 'swarmpy stack ps --no-trunc {name}'"
-        )
+        hint = "" if commands_in(release["reason"]) else f"\n  see 'swarmpy status {name}'"
+        raise CommandError(f"release {release['number']} {ending}: {escape_control(release['reason'])}{hint}")
     if release["reason"]:
         warn(escape_control(f"Warning: {release['reason']}; see 'swarmpy stack ps --no-trunc {name}'"))
     if failure := release.get("site_failure"):
@@ -269,7 +284,8 @@ def wait(client: Client, name: str, number: int, *, quiet: bool) -> tuple[Releas
             plain = not sys.stdout.isatty() or len(lines) > MAX_REDRAWN_LINES
             writer = writer or ProgressWriter(sys.stdout, plain=plain)
             for service, text in lines.items():
-                writer.update_line(service, text)
+                show = writer.update_line if release.get("awaits_promotion") else writer.update_step
+                show(service, text)
             if release.get("awaits_promotion"):
                 return release, None
             time.sleep(POLL_INTERVAL)

@@ -12,7 +12,7 @@ class WarningLog:
 
     def __init__(self, printed_before: Collection[str] = ()) -> None:
         self._printed_before = printed_before
-        self._repeated: dict[str, str] = {}
+        self._repeated: set[str] = set()
         self.keys: set[str] = set()
         """The keys of all warnings so far."""
 
@@ -20,25 +20,22 @@ class WarningLog:
         return self
 
     def __exit__(self, *_: object) -> None:
-        if len(self._repeated) > 1:
-            warn(f"{len(self._repeated)} warnings of the last deployment still apply: see --all-warnings")
-        elif self._repeated:
-            warn(*self._repeated.values())
+        if count := len(self._repeated):
+            warn(f"{count} earlier {'warning' if count == 1 else 'warnings'}: see --all-warnings")
 
-    def is_new(self, warning: str, line: str) -> bool:
+    def is_new(self, warning: str) -> bool:
         """Note a warning from the end of the deployment, unless its plan has had the same."""
-        return warning_key(warning) not in self.keys and self._note(warning, line)
+        return warning_key(warning) not in self.keys and self._note(warning)
 
-    def _note(self, warning: str, line: str) -> bool:
-        """Note a warning, which is printed as `line`. Return whether the caller should do that."""
+    def _note(self, warning: str) -> bool:
+        """Note a warning, and return whether the caller should print it."""
         key = warning_key(warning)
         self.keys.add(key)
         if key in self._printed_before:
-            self._repeated[key] = line
+            self._repeated.add(key)
         return key not in self._printed_before
 
     def add(self, warning: str, text: str = "") -> None:
         """Print a warning if it is new. `text` is its wording for the user, if that differs."""
-        line = f"Warning: {text or warning}"
-        if self._note(warning, line):
-            warn(line)
+        if self._note(warning):
+            warn(f"Warning: {text or warning}")

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, Remarks, Stack
+from swarmpy.model.labels.routes import NOT_HTTP
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.access.fields import database_listener, private_listener
 from swarmpy.plan.access.ownership import Owner, specs_of
@@ -51,10 +52,12 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
         view = service_view(text)
         spec = parse_spec(text)
         warnings = []
+        notes = []
         for index, port in reversed(list(enumerate(view.ports))):
             harm = _harm(view, port, stack.optional.get(view.name, OptionalKeys()), is_routed=is_routed)
             if port.host_ip:
                 harm = ""
+            is_replaced = closes_all and not harm and _is_routed(view, port)
             if closes_all and not harm:
                 harm = "open the stack beside the route that --route gave it"
             is_left_out = bool(harm) and not is_approved(owner, view.name, port)
@@ -64,6 +67,10 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
                 warnings.append(
                     f"port {port.published_port} is not published, as the routes answer there now"
                 )
+            elif is_left_out and is_replaced:  # the route serves the same, so nothing needs doing
+                del spec["EndpointSpec"]["Ports"][index]
+                if _is_news(state, view.name, port):
+                    notes.append(f"its route replaces port {port.published_port or port.target_port}")
             elif is_left_out:
                 del spec["EndpointSpec"]["Ports"][index]
                 warnings.append(
@@ -71,10 +78,25 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
                     f"To open it to everyone, run 'swarmpy grant add {stack.name} {port_grant(port)}' and "
                     "deploy again"
                 )
-        if warnings:
-            remarks[view.name] = remarks.get(view.name, Remarks()).extended(warnings=reversed(warnings))
-        services.append((compact_json(spec) if warnings else text, auth))
+        if warnings or notes:
+            known = remarks.get(view.name, Remarks())
+            remarks[view.name] = known.extended(warnings=reversed(warnings), notes=reversed(notes))
+        is_changed = view.ports and len(spec["EndpointSpec"]["Ports"]) < len(view.ports)
+        services.append((compact_json(spec) if is_changed else text, auth))
     return replace(stack, services=tuple(services), remarks=remarks)
+
+
+def _is_routed(view: ServiceSpec, port: Port) -> bool:
+    """Return whether a route leads to the port's target. One that names no port takes the only one."""
+    routed = {route.port for route in view.routes if route.needs_tasks}
+    is_default = 0 in routed and len(view.ports) == 1 and port.target_port not in NOT_HTTP
+    return port.protocol.lower() in ("", "tcp") and (port.target_port in routed or is_default)
+
+
+def _is_news(state: ClusterState, name: str, port: Port) -> bool:
+    """Return whether the service is new, or publishes the port now."""
+    service = state.service_named(name)
+    return service is None or any(one.target_port == port.target_port for one in service.view.ports)
 
 
 def _ports_of_routes(state: ClusterState, stack: Stack) -> tuple[int, ...]:

@@ -16,10 +16,12 @@ from swarmpy.features.status.api import probes, render
 from swarmpy.features.status.plan import findings, local
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.ids import node_id_of
+from swarmpy.model.objects import Service
 from swarmpy.plan.problem_types import HOUR, Facts, Problem
 from swarmpy.plan.problems.registry import find_problems, worst_first
 from swarmpy.plan.problems.risks import RISKS
 from swarmpy.plan.problems.services import StatusCache
+from swarmpy.plan.releases.history import stack_of
 from swarmpy.ports import ManagersView, RaftStatus, RpcTransport
 from swarmpy.state.cluster_state import ClusterState
 
@@ -42,6 +44,8 @@ class Survey:
         self._records = records
         self._transport = transport
         self._stack = request.query.get("stack", "")
+        self._service: Service | None = None
+        """The service that ?stack= names, if no stack has that name. `_stack` is then the service's."""
         self._is_admin = restricted_user() is None
         self._view = context.local.view()
         self._metrics = context.local.metrics()
@@ -65,7 +69,12 @@ class Survey:
         except Unavailable as error:
             return await self._without_leader(await control.wait_changed(-1), error.message)
         if self._stack and self._stack not in render.stack_names(state):
-            raise HttpError(404, f"stack {self._stack[:100]} not found: see 'swarmpy stack ls'")
+            self._service = state.service_named(self._stack)
+            if self._service is None:
+                raise HttpError(
+                    404, f"stack or service {self._stack[:100]} not found: see 'swarmpy service ls'"
+                )
+            self._stack = stack_of(self._service)
         return await self._current(state, managers)
 
     def _why_no_manager(self) -> findings.Finding:
@@ -98,6 +107,8 @@ class Survey:
         if not self._is_admin:  # a proxy's error may quote any stack's routes
             failing = dict.fromkeys(failing, "")
         problems += findings.probe_problems(state, unreported | silent, failing)
+        if self._service is not None and not self._stack:
+            problems = [one for one in problems if findings.concerns_service(one, self._service)]
         found = findings.select(state, problems, self._stack)
         if self._view.error:
             found.insert(0, local.failure(self._view.error))
@@ -107,6 +118,7 @@ class Survey:
             "quorum": render.current_quorum(facts),
             "services": render.services(facts, self._stack),
             "risks": risks,
+            "service": self._service.name if self._service else None,
         }
         return render.report(found, cluster)
 

@@ -11,7 +11,7 @@ GROUP = CommandGroup(
             "status",
             "Show whether all is well, and what to run next if not",
             "swarmpy.features.status.cli.handlers:status",
-            args="[STACK]",
+            args="[STACK|SERVICE]",
             count=(0, 1),
             completes="stack",
             flags=(Flag("format", choice("text", "json"), 'Format output ("text", "json")', short="f"),),
@@ -20,6 +20,7 @@ GROUP = CommandGroup(
             examples={
                 "Check the nodes and all sites": "swarmpy status",
                 "Check one stack, and the cluster that it runs on": "swarmpy status shop",
+                "Find out what a service is doing, and why": "swarmpy status shop_web",
             },
         ),
     ),

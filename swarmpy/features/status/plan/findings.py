@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from swarmpy.features.status.plan.next_steps import Step, next_step
-from swarmpy.model.objects import Node
+from swarmpy.model.objects import Node, Service
 from swarmpy.plan import levels
 from swarmpy.plan.cluster import upgrade
 from swarmpy.plan.diagnostics.outages import outage_of
@@ -62,10 +62,20 @@ def is_selected(state: ClusterState, stack: str, selected: str) -> bool:
 
 def concerns(state: ClusterState, problem: Problem, stack: str) -> bool:
     """Return whether the problem is the stack's own, or one of the cluster that the stack runs on."""
-    is_owned = problem.link.startswith("services/") or problem.kind.startswith("volume-")
-    if problem.stack or is_owned or problem.kind == "user":
+    if _has_owner(problem):
         return is_selected(state, problem.stack, stack) or problem.name in _volumes_of(state, stack)
     return True
+
+
+def concerns_service(problem: Problem, service: Service) -> bool:
+    """Return the same for a service outside any stack."""
+    volumes = {mount.source for mount in service.view.task_template.container.mounts}
+    return not _has_owner(problem) or problem.link == f"services/{service.id}" or problem.name in volumes
+
+
+def _has_owner(problem: Problem) -> bool:
+    is_owned = problem.link.startswith("services/") or problem.kind.startswith("volume-")
+    return bool(problem.stack) or is_owned or problem.kind == "user"
 
 
 def _volumes_of(state: ClusterState, stack: str) -> set[str]:

@@ -23,7 +23,15 @@ from swarmpy.plan.volume_lifecycle.moves import check_move, volumes_moving_with
 from swarmpy.plan.volumes import binds, folders, replicas, survey
 from swarmpy.plan.volumes.affinity import has_one_replica, shared_by
 from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
-from swarmpy.plan.volumes.mounts import is_local, is_quiesced, new_volume, node_name, tasks_using, user_of
+from swarmpy.plan.volumes.mounts import (
+    in_use_advice,
+    is_local,
+    is_quiesced,
+    new_volume,
+    node_name,
+    tasks_using,
+    user_of,
+)
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -237,7 +245,7 @@ def _forget(now: int, state: ClusterState, command: ForgetVolume) -> list[Change
     if tasks and is_reachable(state.nodes.get(command.node_id)):
         raise FailedPrecondition(
             f"volume {command.name} on node {node_name(state, command.node_id)} is in use by task "
-            f"{tasks[0].name}: remove the service or its mount first"
+            f"{tasks[0].name}: {in_use_advice(state, tasks[0])}"
         )
     if volume is None:
         return []

@@ -7,9 +7,10 @@ only the image declares would be new for every task, on any node.
 from collections.abc import Iterator
 
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.labels.volumes import AUTO
+from swarmpy.model.labels.volumes import AUTO, LABEL
 from swarmpy.model.objects import Service
 from swarmpy.plan.orchestrator.slots import new_task
+from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volume_lifecycle.image_volumes import kept_paths
 from swarmpy.plan.volume_lifecycle.inference import stays_at_one
 from swarmpy.plan.volumes import affinity, data, kept
@@ -21,10 +22,12 @@ from swarmpy.state.cluster_state import ClusterState
 def check(state: ClusterState, old: Service, new: Service) -> None:
     """Reject such an update under the affinity `auto`. Raises FailedPrecondition."""
     if affinity.affinity_of(state, new) == AUTO and (risk := _risk(state, old, new)):
+        count = "" if new.view.is_global else f" --replicas {new.view.replicas}"
+        label = f", and add the label {LABEL}=shared to the stack's file" if stack_of(new) else ""
         raise FailedPrecondition(
-            f"service {new.name} cannot have more than one replica, because {risk}. If the replicas can use "
-            "one directory together, as for uploads, set --volume-affinity shared (the label "
-            "io.swarmpy.volume-affinity), which runs them on one node"
+            f"service {new.name} cannot have more than one replica, because {risk}. If they can share the "
+            f"files, run them on one node with 'swarmpy service update --volume-affinity shared{count} "
+            f"{new.name}'{label}"
         )
     if affinity.is_automatic(state, new) and kept.applies_to(state, old) and not kept.runs_one_task(new):
         _check_image_volumes(state, old, new)
@@ -59,6 +62,6 @@ def _risk(state: ClusterState, old: Service, new: Service) -> str:
     if not (names := [name for name in sorted(shared - new.shared_names) if state.volumes_named(name)]):
         return ""
     return (
-        f"volume {listed(names)} is not replicated: the new replicas get clients, but an empty volume on "
-        "other nodes; a database needs one replica, or a volume name with {{.Task.Slot}}"
+        f"volume {listed(names)} has one writer: on other nodes, new replicas would get clients but an empty "
+        "volume. A database needs one replica, or a volume name with {{.Task.Slot}}"
     )

@@ -3,6 +3,7 @@
 They are not progress output, so --quiet does not suppress them.
 """
 
+import re
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -14,8 +15,8 @@ from swarmpy.model import status_text
 lazy from swarmpy.cli.format.task_logs import last_log_lines
 
 Status = dict[str, Any]
-IsNew = Callable[[str, str], bool]
-"""Takes a warning and the line that shows it."""
+IsNew = Callable[[str], bool]
+"""Takes a warning, and returns whether to print it."""
 MAX_REPORTED_CAUSES = 5
 """Causes can differ every time, for example by a container ID, and a wait can be long."""
 
@@ -46,17 +47,24 @@ def outages_first(client: Client, ids: Collection[str]) -> Iterator[None]:
         statuses = []
         with suppress(CommandError):
             statuses = client.call("POST", "/swarmpy/v1/progress", {"Services": list(ids)})["services"]
-        lines = dict.fromkeys(map(describe_outage, statuses))
+        lines = dict.fromkeys(describe_outage(status, error.message) for status in statuses)
         if not any(lines):
             raise
         raise OutageError("\n".join(filter(None, (*lines, error.message))), error.code) from None
 
 
-def describe_outage(status: Status) -> str:
-    """Return which of the service's routes nothing serves and what to do, or ""."""
+def describe_outage(status: Status, error: str = "") -> str:
+    """Return which of the service's routes nothing serves, and what to do unless `error` says that. Or ""."""
     if not (outage := status.get("outage")):
         return ""
-    return escape_control(f"{outage['summary'][:1].upper()}{outage['summary'][1:]}: {outage['advice']}")
+    text = f"{outage['summary'][:1].upper()}{outage['summary'][1:]}"
+    is_repeated = commands_in(outage["advice"]) & commands_in(error)
+    return escape_control(text if is_repeated else f"{text}: {outage['advice']}")
+
+
+def commands_in(message: str) -> set[str]:
+    """Return the commands that a message tells its reader to run."""
+    return set(re.findall(r"'(swarmpy [^']*)'", message))
 
 
 class OutcomeReporter:
@@ -99,13 +107,19 @@ class OutcomeReporter:
         if because := status_text.traffic_verdict(update.get("message", "")):
             self._report(escape_control(f"{text}was rolled back because {because}"))
             return
-        text += "was rolled back" + (
-            f" after a task failed: {update['error']}" if update.get("error") else ""
-        )
+        text += "was rolled back"
+        if update.get("error") and not self._causes:
+            text += f" after a task failed: {update['error']}"
         self._report_task(client, text, update.get("log_task", ""))
 
-    def update_failure(self, client: Client, status: Status) -> None:
-        """Report the failure that ended an update, unless it has been reported."""
+    def without_reported(self, reason: str) -> str:
+        """Return the reason for a failure without a task's error that has been reported already."""
+        for cause in self._causes:
+            reason = reason.replace(f"; {cause}", "")
+        return reason
+
+    def update_failure(self, client: Client, status: Status, reason: str = "") -> None:
+        """Report the failure that ended an update, unless it has been reported or is in the `reason`."""
         if (status.get("canary") or {}).get("state") == "aborted":
             return  # `canary_end` has reported it, and no other task is to blame
         self.failures(client, status)
@@ -114,7 +128,8 @@ class OutcomeReporter:
         if last:  # the same exit code may have had another reason
             self._report_task(client, f"service {status['name']}: its last failure", last, only_news=True)
         if update.get("error") and not self._causes:
-            text = f"service {status['name']}: a task failed: {update['error']}"
+            cause = "" if update["error"] in reason else f": {update['error']}"
+            text = f"service {status['name']}: a task failed{cause}"
             self._report_task(client, text, update.get("log_task", ""))
 
     def canary_end(self, client: Client, status: Status) -> None:
@@ -135,9 +150,8 @@ class OutcomeReporter:
     def warnings(self, status: Status) -> None:
         """At the end of a wait, report what only running tasks reveal about the service."""
         for warning in status.get("warnings", ()):
-            line = f"Warning: {escape_control(warning)}"
-            if self._is_new is None or self._is_new(warning, line):
-                self._report(line)
+            if self._is_new is None or self._is_new(warning):
+                self._report(f"Warning: {escape_control(warning)}")
 
     def site_failure(self, status: Status) -> None:
         """At the end of a wait, report that the change has not repaired the site."""

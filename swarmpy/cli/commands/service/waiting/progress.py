@@ -134,7 +134,7 @@ class ServiceProgress:
         self.held_by = "a held update"
         self._canary = CanaryWatch()
         self._had_canary = False
-        self._had_conversion = False
+        self._had_conversion = self._was_copying = False
         self._skip_hold = skip_hold
         self._hold_timer: HoldTimer | None = None
         self._stall = StallTimer()
@@ -195,6 +195,11 @@ class ServiceProgress:
             return False
         status = read_status(client, service["ID"])
         self.outcome.data_notes(status)
+        if copying := status.get("copying"):
+            self._was_copying = True
+            self._writer.update_step("data", copying)
+        elif self._was_copying:
+            self._writer.end_steps("data", "no longer being copied")
         conversion = status.get("conversion")
         if conversion is None:
             if self._had_conversion:
@@ -318,9 +323,9 @@ class ServiceProgress:
         self.outcome.failures(client, status)
         if status.get("failing"):
             self._failure_shown = True
-            self._writer.update_line("tasks", status["failing"]["summary"])
+            self._writer.update_step("tasks", status["failing"]["summary"])
         elif self._failure_shown:
-            self._writer.update_line("tasks", "no longer failing")
+            self._writer.end_steps("tasks", "no longer failing")
 
     def _show_node_wait(self, status: dict[str, Any]) -> None:
         if wait := status.get("node_wait"):
@@ -364,13 +369,14 @@ class ServiceProgress:
             self._converged_at = self._now()
         remaining = monitor - (self._now() - self._converged_at)
         if remaining >= 0:
-            self._writer.update_line(
+            self._writer.update_step(
                 "verify", f"Waiting {max(1, math.ceil(remaining))} seconds to verify that tasks are stable..."
             )
 
     def _show_overall(self, running: int, desired_count: int) -> None:
         prefix = "rolling back update: " if self._rolling_back else ""
-        self._writer.update_line("overall progress", f"{prefix}{running} out of {desired_count} tasks")
+        show = self._writer.update_line if running == desired_count else self._writer.update_step
+        show("overall progress", f"{prefix}{running} out of {desired_count} tasks")
 
     def _show_tasks(self, spec: dict[str, Any], tasks: list[Task], nodes: set[str]) -> bool:
         """Display every task. Returns True if all desired tasks are running."""
@@ -423,7 +429,7 @@ class ServiceProgress:
         self._show_overall(0, desired_count)
         if not is_global and desired_count <= MAX_PROGRESS_BARS:
             for number in range(1, desired_count + 1):
-                self._writer.update_line(f"{number}/{desired_count}", " ")
+                self._writer.update_step(f"{number}/{desired_count}", " ")
         return True
 
     def _slot_label(self, slot: Any, desired_count: int) -> str:

@@ -13,7 +13,7 @@ from typing import Any
 
 from swarmpy.cli.commands.propagation import wait_for_nodes
 from swarmpy.cli.commands.service.dependencies import HoldTimer, describe_hold
-from swarmpy.cli.commands.service.waiting.outcome import IsNew, OutcomeReporter, outages_first
+from swarmpy.cli.commands.service.waiting.outcome import IsNew, OutcomeReporter, commands_in, outages_first
 from swarmpy.cli.commands.service.waiting.stall import StallTimer
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter, QuietProgressWriter
@@ -161,6 +161,8 @@ class RolloutProgress:
             return f"{counts}, {status['update']['message']}"
         if _is_up(status):
             return counts
+        if copying := status.get("copying"):
+            return f"{counts}, {copying}"
         if wait := status.get("node_wait", {}).get("summary") or status.get("starting"):
             return f"{counts}, waiting: {wait}"
         if judging := describe_judging(status):
@@ -208,7 +210,7 @@ def failure_hint(status: dict[str, Any]) -> str:
     name = status["name"]
     failing = status.get("failing") or {}
     if (status.get("canary") or {}).get("state") == "aborted":
-        return f"the stable version keeps running; see 'swarmpy explain {name}' and 'service logs {name}'"
+        return f"the stable version keeps running; see 'swarmpy status {name}'"
     is_stalled = status.get("node_wait", {}).get("stalled")
     if status.get("held") or status["pending"] or is_stalled:  # tasks that have not started have no logs
         return f"see 'swarmpy explain {name}'"
@@ -217,13 +219,37 @@ def failure_hint(status: dict[str, Any]) -> str:
             "it exits with 0, and a service is started again by default: to run it only once, set "
             '`restart: "no"` in the stack file, or --restart-condition none'
         )
-    return f"see 'swarmpy service ps --no-trunc {name}' and 'service logs {name}'"
+    return f"see 'swarmpy status {name}'"
 
 
 def _was_undone(status: dict[str, Any]) -> bool:
     """Return whether the command will say that the previous version serves again."""
     is_aborted = (status.get("canary") or {}).get("state") == "aborted"
     return is_aborted or (status["update"] or {}).get("state") == "rollback_completed"
+
+
+def _show(
+    writer: ProgressWriter, status: dict[str, Any], rollout: RolloutProgress, *, in_release: bool
+) -> None:
+    """Show a service's line. The error will tell of a failure, and a release of its own success."""
+    has_news = not rollout.unchanged and (status["job"] or status["finished"] or status.get("schedule"))
+    if not rollout.done:
+        writer.update_step(status["name"], rollout.text)
+    elif rollout.failed:
+        writer.end_steps(status["name"], "failed")
+    elif (in_release or rollout.unchanged) and not has_news and not status.get("awaits_promotion"):
+        writer.end_steps(status["name"], rollout.text)
+    else:
+        writer.update_line(status["name"], rollout.text)
+
+
+def _report_failure(client: Client, outcome: OutcomeReporter, status: dict[str, Any], reason: str) -> str:
+    """Print the failed task's last lines, and return the error, with one command to run next."""
+    reason = outcome.without_reported(reason)
+    outcome.update_failure(client, status, reason)
+    has_advice = status.get("outage") or commands_in(reason)
+    hint = "" if has_advice else f"\n  {failure_hint(status)}"
+    return f"service {status['name']} {escape_control(reason)}{hint}"
 
 
 def wait_for_services(
@@ -257,7 +283,7 @@ def wait_for_services(
                     status.update(canary=None, awaits_promotion=False)
                 rollout = waiting[status["id"]]
                 rollout.observe({**status, "held": None} if skip_holds else status, time.monotonic())
-                writer.update_line(status["name"], rollout.text)
+                _show(writer, status, rollout, in_release=release is not None)
                 outcomes[status["id"]].failures(client, status)
                 outcomes[status["id"]].data_notes(status)
                 if rollout.done:
@@ -267,9 +293,7 @@ def wait_for_services(
                     outcomes[status["id"]].site_failure(status)
                 if rollout.failed:
                     undone |= _was_undone(status)
-                    outcomes[status["id"]].update_failure(client, status)
-                    hint = "" if status.get("outage") else f"\n  {failure_hint(status)}"
-                    failures.append(f"service {status['name']} {escape_control(rollout.text)}{hint}")
+                    failures.append(_report_failure(client, outcomes[status["id"]], status, rollout.text))
             removed = waiting.keys() - {status["id"] for status in statuses}
             failures += (f"service {key} was removed during the rollout" for key in sorted(removed))
             waiting = {key: one for key, one in waiting.items() if not one.done and key not in removed}

@@ -158,9 +158,11 @@ class ServiceBinds:
         paths = (
             [m.source for m in data] if pinned else [p for p, keys in usable.items() if keys != self.nodes]
         )
-        reason = "it keeps data in" if pinned and data else "it binds"
+        reason = "it may write to" if pinned and data else "it binds"
         note = f"it runs only on {self._names(allowed)}, because {reason} {', '.join(paths or usable)}"
         constraint = f"node.id=={'|'.join(sorted(allowed))}"
+        if constraint in self._old_constraints():  # it was said when the service was tied to them
+            return self._placement((constraint,), created)
         return self._placement((constraint,), created, note + self._read_only_hint(data))
 
     def _placement(

@@ -9,6 +9,7 @@ from swarmpy.model.labels import routes
 from swarmpy.model.labels.routes import NONE, PROTECTIONS, Route
 from swarmpy.model.objects import Declared, RouteOptions, StackSettings
 from swarmpy.model.specs import ServiceSpec
+from swarmpy.plan.access.masking import is_harmless
 from swarmpy.plan.settings.routes import NO_SETTING, options
 from swarmpy.plan.settings.specs import routes_in
 
@@ -96,7 +97,7 @@ def _option(key: str, values: tuple[str, ...]) -> str:
 def notes(service: str, before: list[Item], after: list[Item]) -> Iterator[str]:
     """Yield which of a service's settings apply and how to end them, and which have ended."""
     for item in after:
-        if item.service == service:
+        if item.service == service and item.kind != "route":  # the deployment ends with the route's URL
             verb = "lifts" if item.kind in PROTECTIONS and "--route-add" in item.command else "ends"
             yield f"a setting applies ({item.summary}): '{item.command}' {verb} it"
     remaining = {(item.kind, item.route or item.service) for item in after}
@@ -137,9 +138,12 @@ def removal(service: str, route: Route) -> str:
 
 
 def returned_values(present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
-    """Warn of the variables and secrets whose earlier values a rollback brings back."""
+    """Warn of the earlier values that a rollback brings back, except those that are plainly no credential."""
     changed = (item for item in differences(present, earlier) if item.new is not None)
-    names = [item.path.removeprefix(_VARIABLE)[:-1] for item in changed if item.path.startswith(_VARIABLE)]
+    values = {
+        one.path.removeprefix(_VARIABLE)[:-1]: one.new for one in changed if one.path.startswith(_VARIABLE)
+    }
+    names = [name for name, value in values.items() if not is_harmless(name, str(value))]
     revisions = {file.id for file in present.task_template.container.files}
     files = earlier.task_template.container.files
     names += (f"secret {file.name}" for file in files if file.kind == "secret" and file.id not in revisions)
