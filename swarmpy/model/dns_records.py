@@ -20,6 +20,6 @@ class DnsRecords(StrictStruct, frozen=True, kw_only=True):
     failing: tuple[str, ...] = ()
     """The public addresses of eligible nodes that fail the leader's health check."""
     unprobed: tuple[str, ...] = ()
-    """Those that are judged by their nodes' states, because the leader reaches no node's health path."""
+    """The addresses judged by their nodes' states, because the leader reaches no node's health path."""
     error: str = ""
     """Why the last attempt to read or change the records failed."""

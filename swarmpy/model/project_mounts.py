@@ -22,7 +22,7 @@ class Database(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     volume: str
     path: str
-    """Its path within the volume."""
+    """The database's path within the volume."""
 
     @property
     def mount_target(self) -> str:

@@ -68,7 +68,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     """A node's part in one floating address."""
 
     source: str = ""
-    """Its own address on that network, or "" if it is not on it."""
+    """The node's own address on the floating address's network, or "" if it has none there."""
     state: str = STARTING
     health: str = ""
     """How well it would serve visitors, or "" if that is not known yet."""

@@ -6,8 +6,8 @@ from swarmpy.model.codec import StrictStruct
 from swarmpy.model.objects.base import Object
 
 EjectionCause = Literal["error", "unavailable", "busy", "requests"]
-"""Its probe gets a server error; gets no answer, 502, 503 or 504; the same while it has requests in progress;
-or only visitors' requests fail.
+"""Why a task is ejected. `error`: its probe gets a server error. `unavailable`: the probe gets no answer,
+502, 503 or 504. `busy`: the same, while it has requests in progress. `requests`: only visitors get errors.
 """
 
 

@@ -57,7 +57,7 @@ class RouteReport(msgspec.Struct, frozen=True):
     periods: Annotated[tuple[Outcomes, ...], msgspec.Meta(max_length=PERIODS)] = ()
     """The current one first."""
     failures: dict[str, Count] = {}
-    """Those of the last minute, by task ID. Under "" are the requests that no task accepted."""
+    """The failed requests of the last minute, by task ID. The key "" counts those that no task accepted."""
     load: Load | None = None
 
 

@@ -12,7 +12,7 @@ from swarmpy.state.cluster_state import ClusterState
 MAX_PAGE_BYTES = 64 << 10
 """A page must fit into one of HAProxy's buffers, which have this size by default."""
 MAX_TOTAL_BYTES = 4 << 20
-"""Of all services. The pages are in the ingress network's table, which must fit into one message."""
+"""The limit for all services' pages. They are in the ingress network's table, which must fit one message."""
 
 
 def pages_of(state: ClusterState, spec: ServiceSpec) -> dict[str, bytes]:

@@ -41,8 +41,9 @@ def restart_slot(now: int, state: ClusterState, service: Service, slot: Slot) ->
     if pause.is_paused(state) and len(live) == 1 and retired and may_stay(state, retired[0][0]):
         [(task, cause)] = retired
         return Plan((*changes, *pause.unless_paused(state, task, f"{cause}, but its machine answers")))
-    # As in `occupants`, the slot's last task decides.
-    move_failed = len(broken) + len(displaced) == len(live) and moves.is_unfinished_move(broken[-1][0])
+    last_broken, _ = broken[-1]  # as in `occupants`, the slot's last task decides
+    none_stays = len(broken) + len(displaced) == len(live)
+    move_failed = none_stays and moves.is_unfinished_move(last_broken)
     if (all_broken or move_failed) and not frozen and may_restart(slot, last_task(slot)):
         changes.append(_create_replacement(now, state, service, slot, *broken[-1]))
     return Plan(tuple(changes))

@@ -16,7 +16,7 @@ class Missing(NamedTuple):
 
     declared: frozenset[str]
     needed: frozenset[str]
-    """Those that it declares or probably uses."""
+    """The services that this one declares or probably uses."""
     all: frozenset[str]
 
 

@@ -33,15 +33,15 @@ class Candidates(NamedTuple):
     """The nodes' addresses, by how fit they are for one name. Each field includes the next."""
 
     known: frozenset[str]
-    """Those of all nodes, including the advertised ones."""
+    """The addresses of all nodes, including the advertised ones."""
     eligible: frozenset[str]
     """The public addresses of the nodes that match the constraints."""
     retained: frozenset[str]
-    """Those that may stay published, because they pass their check or have only just failed it."""
+    """The addresses that may stay published, because they pass their check or have only just failed it."""
     passing: Sequence[str]
-    """Those that pass their check now, best first."""
+    """The addresses that pass their check now, best first."""
     settled: frozenset[str]
-    """Those that have passed it for long enough to be added without need."""
+    """The addresses that have passed their check for long enough to be added without need."""
 
 
 def type_of(address: str) -> str:

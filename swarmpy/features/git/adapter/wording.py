@@ -15,7 +15,7 @@ from types import CodeType
 import swarmpy
 
 _PACKAGES = ("compose", "features", "model", "plan", "streams")
-"""Those whose messages can reach a build's log."""
+"""The packages whose messages can reach a build's log."""
 MAX_WORD_LENGTH = 24
 """No message has a longer word, so most keys and tokens need no search."""
 

@@ -13,7 +13,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 MIN_INTERVAL = 10 * SECOND
 MAX_INTERVAL = FollowSettings().interval
-"""It is also what is stored for a stack whose interval nobody chose."""
+"""The longest automatic time between two polls. A stack whose interval nobody chose stores this value."""
 HOST_INTERVAL = SECOND
 """The time between two polls of one server, for as long as MAX_INTERVAL allows."""
 MAX_THROTTLED_INTERVAL = 10 * MAX_INTERVAL

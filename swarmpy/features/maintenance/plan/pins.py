@@ -18,7 +18,7 @@ class Pins:
     digest: str
     """The SHA-256 of its two lock files."""
     versions: Mapping[str, str]
-    """Those of Python and OpenSSL, by package."""
+    """The versions of Python and OpenSSL, by package."""
     has_other_source: bool = False
     """Whether its Python comes from elsewhere than the command asks."""
 

@@ -57,7 +57,7 @@ class DrbdReplicas:
         self._flushers = Flushers()
         self._marks = write_cache.Marks()
         self._has_plain: dict[str, bool] = {}
-        """By copy ID. It is remembered because listing a directory would block on a hung disk."""
+        """By copy ID, whether plain data is set aside. Listing it each time would block on a hung disk."""
 
     async def observe(self) -> dict[str, Device]:
         """Return all copies. This also records failed disks, repairs settings, and resumes flushing."""

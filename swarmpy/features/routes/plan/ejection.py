@@ -44,14 +44,14 @@ class _Record:
 
     waiting: int = 0
     latest: deque[Outcomes] = field(default_factory=lambda: deque(maxlen=2))
-    """Its last samples with requests."""
+    """The task's last two samples that had requests."""
     since_probe: Outcomes = field(default_factory=Outcomes)
     is_suspect: bool = False
     next_probe: float = -math.inf
     passed: int = PASSED_PROBES
     failed_alone: int = 0
     failed_with_siblings: int = 0
-    """These three count probes in a row."""
+    """Like `passed` and `failed_alone`, a number of probes in a row."""
     failing_since: float | None = None
     timed_out_at: float = -math.inf
     cause: EjectionCause | None = None

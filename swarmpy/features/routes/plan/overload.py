@@ -30,7 +30,7 @@ MAX_CORRECTION = 1.5
 MIN_LOST = 10
 """The visitors who must have given up, and the answers that must be missing in WINDOW."""
 MAX_SERVED_SHARE = 0.4
-"""Of the offered rate. One replica that hangs leaves more."""
+"""An overloaded route serves at most this share of its requests. One replica that hangs leaves more."""
 SLOWED, STOPPED = 0.75, 0.33
 """The capacity, as a share of the usual rate, below which the site itself is the cause."""
 FAST_SHARE = 0.1

@@ -67,7 +67,7 @@ class Findings(NamedTuple):
 
     broken: tuple[BrokenPath, ...] = ()
     reported: tuple[BrokenPath, ...] = ()
-    """Those that the leader is told about. They outlast the daemon."""
+    """The broken paths that the leader is told about. They are kept across a restart of the daemon."""
     yields: bool = False
     """Whether the node lacks a service and a leader, while a peer offers to take its visitors."""
 

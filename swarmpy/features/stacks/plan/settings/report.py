@@ -26,7 +26,7 @@ class Item(NamedTuple):
     """One setting. `kind` is route, the name of a route's option, stopped, scaled or suspended."""
 
     service: str
-    """It is "" if no service has the route now."""
+    """The name of the service, or "" if no service has the route now."""
     kind: str
     route: str
     summary: str
