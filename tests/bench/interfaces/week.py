@@ -219,7 +219,7 @@ def write_figures(cluster: Cluster, state: ClusterState, now: int, chance: rando
         past = (Period(at, length, 10**6, {}, series) for at in range(end - age, end, length))
         with ThreadPoolExecutor(2) as pool:
             store.put(pool.map(records.of_period, past))
-    store.put(events.to_records(map(events.of_release, state.releases), ()))
+    store.put(events.to_records((events.of_release(state, one) for one in state.releases), ()))
     store.expire(now)
 
 

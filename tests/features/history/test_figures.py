@@ -62,7 +62,7 @@ class Past:
         cluster = replace(control.current.cluster, history_bytes=MIB, feature_level=4)
         changes = map(Put, (cluster, Service(id="web", name="shop_web", spec=spec), *tasks, release))
         control.current = control.current.with_changes(changes, at=self.start + MINUTE)
-        self.writer.add_events([events.of_release(control.current.releases["r"])])
+        self.writer.add_events([events.of_release(control.current, control.current.releases["r"])])
         self.sample()
 
     def sample(self):

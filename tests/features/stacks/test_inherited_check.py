@@ -36,4 +36,4 @@ def test_the_release_and_explain_name_the_cause(container, named, is_update):
     assert (h.states[-1], UNHEALTHY in h.releases[-1].reason) == ("failed", True)
     assert (ADVICE in h.releases[-1].reason) == named
     assert ("inherits the image" in str(explain(h.state, "worker"))) == named
-    assert "private" not in str(events.of_release(h.releases[-1]))
+    assert "private" not in str(events.of_release(h.state, h.releases[-1]))

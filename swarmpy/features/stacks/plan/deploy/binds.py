@@ -14,7 +14,7 @@ from swarmpy.features.stacks.plan.deploy.bind_placement import (
     checked_mounts,
     may_hold_data,
 )
-from swarmpy.features.stacks.plan.deploy.delivery import Delivery, is_small_file, was_delivered
+from swarmpy.features.stacks.plan.deploy.delivery import Delivery, is_delivered, is_small_file, was_delivered
 from swarmpy.features.stacks.plan.deploy.model import Bind, OptionalKeys, Stack, Step, Survey
 from swarmpy.model.project_mounts import below
 from swarmpy.model.specs import Mount, ServiceSpec, compact_json, parse_spec, service_view
@@ -67,7 +67,9 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
         for mount, bind in _deliverable(stack, service.spec):
             if _needs_shipping(stack.name, service, mount, bind):
                 service.mounts.remove(mount)
-                notes.append(delivery.replace_mount(spec, mount.target, bind))
+                note = delivery.replace_mount(spec, mount.target, bind)
+                if not is_delivered(state.service_named(name), mount.target):
+                    notes.append(note)
         placement = service.place()
         placements[name] = replace(placement, notes=(*notes, *placement.notes))
         if placement.constraints:

@@ -16,6 +16,7 @@ from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.volumes import DISPOSABLE_LABEL
 from swarmpy.model.limits import MAX_FILE_BYTES
+from swarmpy.model.objects import Service
 from swarmpy.model.specs import ContainerSpec, compact_json
 from swarmpy.model.storage import DEPENDENCY_FOLDERS
 
@@ -29,6 +30,15 @@ def was_delivered(stack: str, bind: Bind, container: ContainerSpec) -> bool:
     """Return whether a deployed container gets the source in either form."""
     names = (_name(stack, bind), f"{_bundle_name(stack, bind)}.0")
     return any(file.name in names for file in container.files)
+
+
+def is_delivered(service: Service | None, target: str) -> bool:
+    """Return whether a deployed service already gets a file or a folder at this path without a mount."""
+    if service is None:
+        return False
+    container = service.view.task_template.container
+    folders = project_mounts.parse(container.labels.get(project_mounts.LABEL, "{}")).bundles
+    return posixpath.normpath(target) in folders or any(file.path == target for file in container.files)
 
 
 class Delivery:
