@@ -19,8 +19,7 @@ GROUP = CommandGroup(
             "problems of previews are listed, but do not count.",
             examples={
                 "Check the nodes and all sites": "swarmpy status",
-                "Check one stack, and the cluster that it runs on": "swarmpy status shop",
-                "Find out what a service is doing, and why": "swarmpy status shop_web",
+                "Check one stack or service, and the cluster that it runs on": "swarmpy status shop",
             },
         ),
     ),

@@ -369,14 +369,13 @@ class ServiceProgress:
             self._converged_at = self._now()
         remaining = monitor - (self._now() - self._converged_at)
         if remaining >= 0:
-            self._writer.update_step(
+            self._writer.update_line(
                 "verify", f"Waiting {max(1, math.ceil(remaining))} seconds to verify that tasks are stable..."
             )
 
     def _show_overall(self, running: int, desired_count: int) -> None:
         prefix = "rolling back update: " if self._rolling_back else ""
-        show = self._writer.update_line if running == desired_count else self._writer.update_step
-        show("overall progress", f"{prefix}{running} out of {desired_count} tasks")
+        self._writer.update_line("overall progress", f"{prefix}{running} out of {desired_count} tasks")
 
     def _show_tasks(self, spec: dict[str, Any], tasks: list[Task], nodes: set[str]) -> bool:
         """Display every task. Returns True if all desired tasks are running."""
@@ -429,7 +428,7 @@ class ServiceProgress:
         self._show_overall(0, desired_count)
         if not is_global and desired_count <= MAX_PROGRESS_BARS:
             for number in range(1, desired_count + 1):
-                self._writer.update_step(f"{number}/{desired_count}", " ")
+                self._writer.update_line(f"{number}/{desired_count}", " ")
         return True
 
     def _slot_label(self, slot: Any, desired_count: int) -> str:
