@@ -43,7 +43,7 @@ def password(tmp_path):
         (("restore", "--at", "1h", "key"), "--at applies only to --from-snapshot"),
         ((*SNAPSHOT, "key"), "takes no backup file"),
         (SNAPSHOT[:3], "needs a password"),
-        ((*SNAPSHOT, "--at", "yesterday"), "is not a timestamp"),
+        ((*SNAPSHOT, "--at", "yesterday"), "use a time of day"),
         (("restore", "--from-snapshot", "backups"), "unsupported repository"),
         (SNAPSHOT, "already part of a swarm"),
         (("snapshot", "restore"), "name one volume"),

@@ -23,7 +23,13 @@ def snapshot_query(parsed: ParsedArgs) -> dict[str, str]:
         raise CommandError("--at is empty: give it a time or a snapshot's ID, or leave it out")
     if _SNAPSHOT_ID.fullmatch(text):
         return {"snapshot": text}
-    seconds = _last_time_of_day(text) or parse_time("at", text, time.time_ns()) // SECOND
+    try:
+        seconds = _last_time_of_day(text) or parse_time("at", text, time.time_ns()) // SECOND
+    except CommandError:
+        raise CommandError(
+            f'invalid value "{text}" for --at: use a time of day (23:02), a date and time '
+            "(2030-01-02T23:02), an age (24h), a Unix time or a snapshot's ID"
+        ) from None
     span = 60 if _WHOLE_MINUTE.fullmatch(text) else 1
     seconds += span - 1
     if not parsed.get_bool("quiet"):
