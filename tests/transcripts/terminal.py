@@ -138,6 +138,7 @@ _VARYING = (
     (r"(?i)(?:less than an?|about an?|\d+) (?:second|minute|hour)s? ago", "AGO"),
     (r"\b\d+(?:\.\d+)? ?(?:s|ms|k?B)\b", "N"),
     (r"(?<=\S)  +", "  "),
+    (r"(?m)^(?:overall progress|verify: Waiting|\d+/\d+:).*\n", ""),  # as in Docker, a line for each poll
 )
 
 
