@@ -45,6 +45,9 @@ async def test_a_healthy_cluster(site):
         "",
         "STACK     URL               RELEASE                   CERTIFICATE  FAILED IN 1H",
         "shop      http://shop.test  1 (ab12cd3), 2 hours ago  off          unknown",
+        "",
+        "Logs: swarmpy stack logs shop",
+        "Timeline: swarmpy explain --since 24h shop",
     ]
 
 

@@ -40,7 +40,8 @@ def status(parsed: ParsedArgs) -> int:
 def _print_details(client: Client, name: str, cluster: Json) -> None:
     """Explain the named service, or those of the stack that are in trouble, and say where the rest is."""
     troubled = [one["name"] for one in cluster["services"] if one["tone"] in ("warn", "bad")]
-    for service in [cluster["service"]] if cluster.get("service") else troubled[:MAX_EXPLAINED]:
+    explained = [cluster["service"]] if cluster.get("service") else troubled[:MAX_EXPLAINED]
+    for service in explained:
         echo("")
         print_explanation(client, client.get("/swarmpy/v1/explain", ref=service))
     group = "service" if cluster.get("service") else "stack"
