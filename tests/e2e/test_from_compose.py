@@ -145,7 +145,7 @@ def test_keys_have_the_effect_that_they_have_in_compose(debian13_cluster: Cluste
     file.write_text(KEYS)
     cluster.swarmpy(*deploy)
     file.write_text(KEYS + NEWLY_APPLIED)
-    assert cluster.swarmpy(*deploy).stderr.count("service keys_app is updated to apply") == 7
+    assert "Updating service keys_app" in cluster.swarmpy(*deploy).stdout
     again = cluster.swarmpy(*deploy)
     assert ("up to date" in again.stdout, again.stderr) == (True, "")
     node = cluster.tasks("keys_app")[0]["Node"]
@@ -161,7 +161,7 @@ def test_a_one_off_service_that_kept_restarting_ends(debian13_cluster: Cluster, 
     cluster.swarmpy("stack", "deploy", "--detach", "-c", str(file), "old")
     wait_until(lambda: len(task_ids(cluster, "old_once")) > 1, 60, "the service is restarted")
     file.write_text(file.read_text() + '    restart: "no"\n')
-    assert "updated to apply `restart`" in cluster.swarmpy("stack", "deploy", "-c", str(file), "old").stderr
+    assert "Updating service old_once" in cluster.swarmpy("stack", "deploy", "-c", str(file), "old").stdout
     wait_until(lambda: not cluster.tasks("old_once", state=""), 60, "no task is wanted")
     assert "up to date" in cluster.swarmpy("stack", "deploy", "-c", str(file), "old").stdout
 

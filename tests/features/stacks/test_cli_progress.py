@@ -125,7 +125,7 @@ def test_secret_flag():
 
 @pytest.mark.parametrize(
     ("status", "hint"),
-    [({"pending": "no suitable node"}, "see 'swarmpy explain a'"), ({"gave_up": True}, "'service logs a'")],
+    [({"pending": "no suitable node"}, "see 'swarmpy explain a'"), ({"gave_up": True}, "'swarmpy status a'")],
 )
 def test_a_failed_rollout_points_to_where_the_cause_is(monkeypatch, status, hint):
     monkeypatch.setattr(stall, "PENDING_TIMEOUT", 0)

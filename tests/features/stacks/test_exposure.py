@@ -115,7 +115,7 @@ async def test_a_shared_network_is_refused_or_else_a_risk(rig, deploy, capfd, mo
 async def test_none_is_applied_to_a_running_service_and_takes_no_port_or_route(rig, deploy, capfd):
     await deploy(text="services: {app: {image: 'app:1'}}")
     _, output = await deploy(text="services: {app: {image: 'app:1', network_mode: none}}")
-    assert "is updated to apply `network_mode`" in output
+    assert "changed: networks" in output
     [attachment] = rig.control.current.service_named("shop_app").view.task_template.networks
     assert attachment.target == "none"
     for flag, error in (

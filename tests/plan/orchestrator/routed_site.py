@@ -2,9 +2,13 @@
 
 from msgspec.structs import replace
 
+from swarmpy.features.routes.plan.health_admission import record_probe
 from swarmpy.manager.dispatcher.session import build_assignment
+from swarmpy.model.commands import RecordLastProbe
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.plan.http_routes.old_tasks import awaited_probe
 from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.plan.orchestrator.update_failures import UPDATING
 from swarmpy.state.changes import Put
 from tests.features.routes.plan_harness import Cluster
 from tests.plan.harness import make_node
@@ -30,6 +34,17 @@ class Site(Cluster):
     @property
     def service(self):
         return self.state.services["web"]
+
+    def plan(self):
+        """Also probe the old tasks, as the leader does. They give no error."""
+        result = super().plan()
+        service = self.state.services.get("web")
+        update = service and service.update
+        if update and update.state == UPDATING and awaited_probe(self.state, service, update.started_at):
+            command = RecordLastProbe(service="web", started_at=update.started_at)
+            self.put(*record_probe(self.now, self.state, command)[0])
+            result = super().plan()
+        return result
 
     def release(self, image, **container):
         template = {"ContainerSpec": {"Image": image, "Mounts": self.mounts, **container}}
