@@ -246,7 +246,7 @@ def test_warnings_about_downtime_and_addresses():
     assert not cluster.deploy("web", "a.test", image="app:1b")
     stops = {"UpdateConfig": {"Order": "stop-first"}}
     assert "use --update-order start-first" in cluster.deploy("web", "a.test", image="app:2", **stops)
-    assert "can share" in cluster.deploy("web", "a.test", template=mounting(Type="bind", Source="/data"))
+    assert not cluster.deploy("web", "a.test", template=mounting(Type="bind", Source="/data"))
     assert not cluster.deploy("web", "a.test", 2, image="app:3")
     assert not cluster.deploy("big", "b.test", 210)
     ingress = cluster.state.ingress_network()

@@ -137,11 +137,9 @@ def test_sole_writer_stays_single_writer(cluster, other):
     assert cluster.where("web") == [home] * 3
 
 
-def test_the_advice_on_a_single_writers_gap_closes_it(cluster):
+def test_a_single_writers_gap_is_the_safe_choice_and_no_warning(cluster):
     cluster.deploy(web())
-    [warning] = [text for text in cluster.deploy(web(image="2")) if "stops all" in text]
-    assert warning.endswith("volume media at the same time, set --volume-affinity shared")
-    assert not [text for text in cluster.deploy(web(image="3", affinity="shared")) if "stops all" in text]
+    assert not [text for text in cluster.deploy(web(image="2")) if "stops all" in text]
 
 
 def test_only_the_volume_with_another_writer_is_shared(cluster):
