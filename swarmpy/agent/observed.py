@@ -28,6 +28,7 @@ def to_container(container: ObservedContainer) -> Container:
         id=container.id,
         state=container.state,
         labels=container.labels,
+        hostname=container.hostname,
         pid=container.pid,
         exit_code=container.exit_code,
         error=container.error,

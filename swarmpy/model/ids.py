@@ -46,6 +46,11 @@ def derive_ids(count: int, *parts: str | int) -> list[str]:
     return [digits[start : start + ID_LENGTH] for start in range(0, len(digits), ID_LENGTH)]
 
 
+def is_engine_hostname(text: str) -> bool:
+    """Return whether a hostname has the form of the Engine's default, which is a container's short ID."""
+    return len(text) == SHORT_ID_LENGTH and set(text) <= set("0123456789abcdef")
+
+
 def volume_id(name: str, node_id: str) -> str:
     """Return the ID of the object for the volume `name` on a node."""
     return derive_id("volume", name, node_id)

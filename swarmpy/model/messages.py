@@ -12,6 +12,7 @@ from typing import Any, get_args
 import msgspec
 
 from swarmpy.model import codec
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network.floating import FloatingAssignments, FloatingReport
 from swarmpy.model.network.tables import TableDelta
@@ -28,6 +29,13 @@ class NodeNetwork(msgspec.Struct, frozen=True, kw_only=True):
     spec: str
     aliases: tuple[str, ...] = ()
     driver_opts: dict[str, str] = {}
+
+
+class KeptHostname(msgspec.Struct, frozen=True, gc=False):
+    """The volumes and bind sources that store a task's hostname, and the name it gets if they have none."""
+
+    sources: tuple[str, ...]
+    default: str
 
 
 class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -62,6 +70,7 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The volumes that its node must have already. The Engine would create them empty."""
     replicated_volumes: tuple[str, ...] = ()
     """The volumes whose primary copy must be mounted before its container is created or started."""
+    kept_hostname: KeptHostname | None = None
     log_driver: LogDriver | None = None
     """The cluster's default, if the template has none."""
     rotate_logs: bool = False
@@ -85,6 +94,11 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     def name(self) -> str:
         """The container's name."""
         return f"{self.service_name}.{self.slot or self.node_id}.{self.id}"
+
+    @property
+    def short_service_name(self) -> str:
+        """The service's name within its stack."""
+        return self.service_name.removeprefix(f"{self.service_labels.get(NAMESPACE_LABEL, '')}_")
 
 
 class ManagerPeer(msgspec.Struct, frozen=True):

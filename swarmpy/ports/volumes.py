@@ -1,10 +1,11 @@
 """The interface to the volumes of the local Engine and the files in them."""
 
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass
+from swarmpy.plan.agent.tasks.hostnames import Record
 from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
 
 
@@ -104,6 +105,12 @@ class Volumes(Protocol):
 
         `supplied` has the task's secrets, configs and bundles on the node, by their paths in the container.
         """
+
+    async def read_hostnames(self, source: str) -> tuple[Record, ...]:
+        """Return the hostnames that are stored with a volume or a bind source, which need not exist."""
+
+    async def write_hostnames(self, source: str, records: Sequence[Record]) -> None:
+        """Store hostnames with the data of a volume or bind source, if that is a directory of this node."""
 
     async def read_mark(self, volume: LocalVolume) -> Mark | None:
         """Return the volume's mark, or None if it has no readable one."""

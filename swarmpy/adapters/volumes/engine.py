@@ -19,11 +19,13 @@ from urllib.parse import quote
 lazy import tarfile
 
 from swarmpy.adapters.docker.client import READ_TIMEOUT, DockerClient
-from swarmpy.adapters.volumes import copies, files, folders, marks, rsync, shipped
+from swarmpy.adapters.volumes import copies, files, folders, hostnames, marks, rsync, shipped
 from swarmpy.adapters.volumes.image_files import ImageFiles
 from swarmpy.model.project_mounts import below
+from swarmpy.model.storage import bound_path
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.plan.agent.tasks.hostnames import Record
 from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
 from swarmpy.ports import CopyLink, EngineError, StagedVolume, VolumeError
 
@@ -163,13 +165,16 @@ class EngineVolumes:
 
     async def exists(self, name: str) -> bool:
         """Return whether the volume exists."""
+        return await self._inspect(name) is not None
+
+    async def _inspect(self, name: str) -> Mapping[str, Any] | None:
         try:
-            await self._client.request("GET", f"/volumes/{quote(name, safe='')}")
+            volume: Mapping[str, Any] = await self._client.request("GET", f"/volumes/{quote(name, safe='')}")
         except EngineError as error:
             if not error.missing:
                 raise
-            return False
-        return True
+            return None
+        return volume
 
     async def _list(self, **filters: list[str]) -> list[Mapping[str, Any]]:
         reply = await self._client.request("GET", "/volumes", query={"filters": json.dumps(filters)})
@@ -284,6 +289,29 @@ class EngineVolumes:
             f"cannot put the database {path} in {mount['Destination']}, which is no writable local volume: "
             "mount the database's folder instead"
         )
+
+    async def read_hostnames(self, source: str) -> tuple[Record, ...]:
+        """Return the hostnames that are stored with a volume or a bind source."""
+        with volume_errors(f"read the hostname that is stored with {source}"):
+            directory = await self._data_directory(source)
+            return await asyncio.to_thread(hostnames.read, directory) if directory else ()
+
+    async def write_hostnames(self, source: str, records: Sequence[Record]) -> None:
+        """Store hostnames with a volume or a bind source."""
+        with volume_errors(f"store a hostname with {source}"):
+            if directory := await self._data_directory(source):
+                await asyncio.to_thread(hostnames.write, directory, records)
+
+    async def _data_directory(self, source: str) -> Path | None:
+        """Return where a volume or bind source has its files even while no container mounts it."""
+        if source.startswith("/"):
+            return Path(source)
+        volume = await self._inspect(source)
+        if volume is None or volume["Driver"] != "local":
+            return None
+        if folder := bound_path(volume.get("Options") or {}):
+            return Path(folder)
+        return Path(volume["Mountpoint"]) if _is_on_disk(volume) else None
 
     async def read_mark(self, volume: LocalVolume) -> Mark | None:
         """Return the volume's mark."""

@@ -12,6 +12,7 @@ from swarmpy.agent.devices import DeviceGrants
 from swarmpy.agent.limiter import MAX_HOLD_TIME, ConcurrencyLimiter
 from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.tasks.hooks import TaskHooks
+from swarmpy.agent.tasks.hostnames import StoredHostnames
 from swarmpy.agent.tasks.image_supply import ImageSupply
 from swarmpy.model.streams.volumes import MarkParams
 from swarmpy.plan.agent.tasks import publishing
@@ -72,6 +73,7 @@ class TaskExecutor:
     ) -> None:
         self._devices = devices
         self._volumes = volumes
+        self.hostnames = StoredHostnames(volumes) if volumes else None
         self._mounts = mounts
         self._on_progress = on_progress
         self._engine = engine
@@ -184,6 +186,8 @@ class TaskExecutor:
         for connection in action.connections:
             await self._networks.ensure(connection)
         await self._check_volumes(action.expected_volumes)
+        if action.hostname and self.hostnames:
+            config = {**config, "Hostname": await self.hostnames.find(action.hostname)}
         stall_timer = asyncio.get_running_loop().call_later(
             MAX_HOLD_TIME, self.stalled_creates.add, action.key
         )

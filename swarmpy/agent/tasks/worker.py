@@ -56,6 +56,7 @@ from swarmpy.plan.agent.tasks.model import (
     Report,
     Start,
     Stop,
+    StoreHostname,
     WorkerState,
 )
 from swarmpy.plan.agent.tasks.readiness import AwaitCheck, AwaitPorts
@@ -535,7 +536,7 @@ class Worker:
     async def _execute(self, action: EngineAction) -> None:
         needs_poll = True
         try:
-            if isinstance(action, InspectVolumes | FindDatabases):
+            if isinstance(action, InspectVolumes | StoreHostname | FindDatabases):
                 await self._inspect(action)
                 needs_poll = False
                 return
@@ -579,9 +580,13 @@ class Worker:
             else:
                 self._trigger.wake()
 
-    async def _inspect(self, action: InspectVolumes | FindDatabases) -> None:
+    async def _inspect(self, action: InspectVolumes | StoreHostname | FindDatabases) -> None:
         if isinstance(action, InspectVolumes):
             await self._image_volumes.inspect(action)
+        elif isinstance(action, StoreHostname):
+            if self._executor.hostnames:
+                await self._executor.hostnames.store(action)
+            self._update_task(action.key, hostname_sources=action.sources)
         elif self._find_databases and (paths := await self._find_databases(action.key, action.container_id)):
             self._dispatch(Report(action.key, replace(self.tasks[action.key].status, layer_databases=paths)))
 
@@ -596,6 +601,8 @@ class Worker:
             return
         if isinstance(action, InspectVolumes):  # that must not stop a task that runs
             self._update_task(action.key, inspected=Inspected((), action.is_final))
+        elif isinstance(action, StoreHostname):
+            self._update_task(action.key, hostname_sources=action.sources)
         elif not isinstance(action, FindDatabases) and (local := self.tasks.get(action.key)) is not None:
             self.tasks[action.key] = p.after_error(
                 local, action, str(error), missing=error.missing, conflict=error.conflict
@@ -631,7 +638,9 @@ class Worker:
 
 def _may_be_cancelled(action: EngineAction) -> bool:
     """Return whether an action can take long, and is of no use to a task that is to stop."""
-    return isinstance(action, Pull) or (isinstance(action, InspectVolumes) and not action.is_final)
+    if isinstance(action, InspectVolumes):
+        return not action.is_final
+    return isinstance(action, Pull | StoreHostname)
 
 
 @contextmanager

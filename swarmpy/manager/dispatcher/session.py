@@ -18,6 +18,7 @@ from swarmpy.plan.dependencies.holds import is_awaited
 from swarmpy.plan.network.gaps import NO_DUTIES, ListenerDuties, listener_duties
 from swarmpy.plan.orchestrator.health import is_left_to_leader, may_migrate
 from swarmpy.plan.volumes import checkpoints, replicas
+from swarmpy.plan.volumes.hostnames import kept_hostname
 from swarmpy.plan.volumes.missing import expected_volumes
 from swarmpy.plan.volumes.shared import guarded_volumes
 from swarmpy.plan.volumes.survey import start_marks
@@ -63,6 +64,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         marks=start_marks(state, service, task),
         expected_volumes=expected_volumes(state, service, task),
         replicated_volumes=tuple(volume.name for volume in replicas.mounted_by(state, task)),
+        kept_hostname=kept_hostname(state, service, task),
         log_driver=None if task.view.log_driver else disks.default_log_driver(state),
         may_complete=task.may_complete,
         rotate_logs=disks.rotates_logs(state),

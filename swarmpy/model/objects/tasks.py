@@ -5,6 +5,7 @@ from typing import Literal
 import msgspec
 
 from swarmpy.model.codec import StrictStruct
+from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.limits import MAX_REPLICAS
 from swarmpy.model.objects.base import Object
@@ -46,6 +47,8 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     message: str = "created"
     err: str = ""
     container_id: str = ""
+    hostname: str = ""
+    """The container's hostname if that was kept from an earlier task; see plan/volumes/hostnames.py."""
     pid: int = 0
     exit_code: int = 0
     ports: tuple[PortStatus, ...] = ()
@@ -186,6 +189,11 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
         The slots of a replicated job begin at 0, as in Swarm.
         """
         return self.slot + 1 if self.job == "replicated-job" else self.slot or self.node_id
+
+    @property
+    def default_hostname(self) -> str:
+        """The hostname of its container if the spec sets none, or "" before it has a container."""
+        return self.status.hostname or self.status.container_id[:SHORT_ID_LENGTH]
 
     @property
     def is_canary(self) -> bool:

@@ -9,6 +9,7 @@ import posixpath
 from msgspec.structs import replace
 
 from swarmpy.model.commands import ReportTasks, Result, WithdrawTask
+from swarmpy.model.ids import is_engine_hostname
 from swarmpy.model.lifecycle import (
     MESSAGE_ENFORCED,
     SELF_TERMINATED,
@@ -55,6 +56,8 @@ def report(now: int, state: ClusterState, command: ReportTasks) -> Admitted:
         names = status.missing_volumes
         keys = status.kept_keys[:MAX_KEPT_KEYS] if gate_is_open(state) else ()
         stored = replace(status, missing_volumes=(), kept_keys=tuple(key[:MAX_PATH_LENGTH] for key in keys))
+        if stored.hostname and not (gate_is_open(state) and is_engine_hostname(stored.hostname)):
+            stored = replace(stored, hostname="")  # it becomes a DNS name
         updated = _transition(now, task, stored)
         if updated is not None:
             changes.append(Put(updated, f"node reported {status.state.api_name}"))

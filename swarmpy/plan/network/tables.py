@@ -243,12 +243,12 @@ def _avoided_tasks(nodes: list[Node], tasks: list[Task]) -> tuple[str, ...]:
 
 
 def _task_hostname(state: ClusterState, task: Task, node: Node) -> str:
-    """Return the hostname of the task's container. The default, the short container ID, is published only
+    """Return the hostname of the task's container. One that its spec does not set is published only
     once the task is running, in the same update that adds it to load balancing.
     """
     hostname = task.view.container.hostname
     if not hostname:
-        return task.status.container_id[:SHORT_ID_LENGTH] if task.status.state == TaskState.RUNNING else ""
+        return task.default_hostname if task.status.state == TaskState.RUNNING else ""
     if "{{" not in hostname:
         return hostname
     service = state.services.get(task.service_id)

@@ -6,7 +6,7 @@ answers with each block, or with a mark if the checksum matches.
 
 import asyncio
 import hashlib
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
@@ -15,6 +15,7 @@ from swarmpy.model.streams.bind_sources import Source
 from swarmpy.model.streams.snapshots import CopyRecord
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.plan.agent.tasks.hostnames import Record
 from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
 from swarmpy.ports import MAX_CHUNK_BYTES, CopyLink, EngineError, StagedVolume, VolumeError
 from swarmpy.sim.fakes.containers import Container
@@ -48,6 +49,8 @@ class VolumeStorage:
     labels: dict[str, dict[str, str]] = field(default_factory=dict)
     options: dict[str, dict[str, str]] = field(default_factory=dict)
     marks: dict[str, Mark] = field(default_factory=dict)
+    hostnames: dict[str, tuple[Record, ...]] = field(default_factory=dict)
+    """By volume or bind source. Unlike on a real node, they stay behind in a move."""
     folders: dict[str, bytes] = field(default_factory=dict)
     """The content of bind sources, by path."""
     staging: list[_Staging] = field(default_factory=list)
@@ -204,6 +207,14 @@ class SimVolumes:
     async def link_database(self, container_id: str, link: DatabaseLink, supplied: Mapping[str, str]) -> None:
         """Do nothing, because a simulated container has no files."""
 
+    async def read_hostnames(self, source: str) -> tuple[Record, ...]:
+        """Return the hostnames that are stored with a volume or a bind source."""
+        return self._storage.hostnames.get(source, ())
+
+    async def write_hostnames(self, source: str, records: Sequence[Record]) -> None:
+        """Store hostnames with a volume or a bind source."""
+        self._storage.hostnames[source] = tuple(records)
+
     async def read_mark(self, volume: LocalVolume) -> Mark | None:
         """Return the volume's mark."""
         return self._storage.marks.get(volume.name)
@@ -225,6 +236,7 @@ class SimVolumes:
         self._storage.marks.pop(name, None)
         self._storage.holds.pop(name, None)
         self._storage.options.pop(name, None)
+        self._storage.hostnames.pop(name, None)
 
     async def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes]:
         """Yield the volume's content at `BYTES_PER_SECOND`."""

@@ -10,7 +10,7 @@ from swarmpy.model.messages import AssignedTask, Payload
 from swarmpy.model.objects import DeviceAccess, TaskStatus
 from swarmpy.model.streams.volumes import MarkParams
 from swarmpy.plan.agent.network.endpoints import Connection, LocalNetwork
-from swarmpy.plan.agent.tasks import readiness
+from swarmpy.plan.agent.tasks import hostnames, readiness
 from swarmpy.plan.agent.tasks.answers import AwaitAnswer, Observation
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.listeners import AwaitListeners, Listeners
@@ -49,6 +49,8 @@ class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
     unassigned: bool = False
     """Whether the task is no longer assigned. Its container is removed, and then this record."""
     inspected: Inspected | None = None
+    hostname_sources: tuple[str, ...] = ()
+    """Where its hostname has been stored since this process started."""
 
     @property
     def id(self) -> str:
@@ -85,6 +87,7 @@ class Container(msgspec.Struct, frozen=True):
     anonymous_volumes: tuple[tuple[str, str], ...] = ()
     covered_volumes: tuple[str, ...] = ()
     image_id: str = ""
+    hostname: str = ""
     listeners: Listeners | None = None
     """None unless they are being counted."""
     exposed_ports: tuple[int, ...] = ()
@@ -180,6 +183,7 @@ class Create:
     rotate_logs: bool = False
     expected_volumes: tuple[str, ...] = ()
     """The volumes that must exist already."""
+    hostname: hostnames.Lookup | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,6 +234,15 @@ class InspectVolumes:
 
 
 @dataclass(frozen=True, slots=True)
+class StoreHostname:
+    """Store the hostname of a container that has started with the data in `sources`."""
+
+    key: str
+    sources: tuple[str, ...]
+    record: hostnames.Record
+
+
+@dataclass(frozen=True, slots=True)
 class FindDatabases:
     """Search the container of an ended task for SQLite databases, and add them to its status."""
 
@@ -251,6 +264,6 @@ class Forget:
     key: str
 
 
-EngineAction = Pull | Create | Start | Stop | Remove | InspectVolumes | FindDatabases
+EngineAction = Pull | Create | Start | Stop | Remove | InspectVolumes | StoreHostname | FindDatabases
 Wait = readiness.AwaitPorts | readiness.AwaitCheck | AwaitAnswer | AwaitListeners
 Action = Report | EngineAction | Wait | Cancel | Forget

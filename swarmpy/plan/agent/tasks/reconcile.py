@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from swarmpy.model import status_text
+from swarmpy.model.ids import is_engine_hostname
 from swarmpy.model.labels.devices import Request, request_of
 from swarmpy.model.lifecycle import TERMINAL, UNHEALTHY, TaskState
 from swarmpy.model.limits import MAX_EXPOSED_PORTS
@@ -20,7 +21,15 @@ from swarmpy.model.objects import PortStatus, TaskStatus
 from swarmpy.model.specs import network_view, template_view
 from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan.agent.network import private_networks
-from swarmpy.plan.agent.tasks import answers, image_volumes, layer_databases, listeners, migration, readiness
+from swarmpy.plan.agent.tasks import (
+    answers,
+    hostnames,
+    image_volumes,
+    layer_databases,
+    listeners,
+    migration,
+    readiness,
+)
 from swarmpy.plan.agent.tasks.container import create_body, grace_period, template_context
 from swarmpy.plan.agent.tasks.model import (
     Action,
@@ -34,6 +43,7 @@ from swarmpy.plan.agent.tasks.model import (
     Report,
     Start,
     Stop,
+    StoreHostname,
     WorkerState,
 )
 from swarmpy.plan.agent.tasks.mounts import Mounts, build_mounts
@@ -189,6 +199,8 @@ def _plan_wanted(
         return (_report_error(now, local, local.engine_error or violation),)
     if container is None:
         return _plan_missing(now, node_state, local)
+    if storing := _store_hostname(local, container):
+        return (storing,)
     if container.alive:
         if not violation and (extension := migration.extension(now, local, container)):
             return (*extension.waits, *_report_starting(now, local, container, extension.note))
@@ -204,6 +216,23 @@ def _plan_wanted(
             Report(local.id, _next_status(now, local, TaskState.SHUTDOWN, "shutdown", container, message)),
         )
     return (_report_exit(now, local, container),)
+
+
+def _store_hostname(local: LocalTask, container: Container) -> StoreHostname | None:
+    """The name of a container that has run outranks a stored one, since the latest data is under it."""
+    kept = local.assigned.kept_hostname
+    if kept is None or kept.sources == local.hostname_sources or container.state == "created":
+        return None
+    if not is_engine_hostname(container.hostname):
+        return None
+    return StoreHostname(local.id, kept.sources, hostnames.record_of(local.assigned, container.hostname))
+
+
+def _kept_hostname(local: LocalTask, container: Container) -> str:
+    """Return the hostname to report, which is none if the spec or the container's ID tells it."""
+    if container.id.startswith(container.hostname) or not is_engine_hostname(container.hostname):
+        return ""
+    return "" if template_view(local.assigned.template).container.hostname else container.hostname
 
 
 def _device_request(local: LocalTask) -> Request:
@@ -276,6 +305,7 @@ def _next_status(
         message=message,
         err=err,
         container_id=container.id,
+        hostname=_kept_hostname(local, container) or old.hostname,
         pid=container.pid if container.alive else 0,
         exit_code=container.exit_code if ended else 0,
         ports=_ports(container),
@@ -376,7 +406,15 @@ def _plan_missing(now: int, node_state: WorkerState, local: LocalTask) -> tuple[
         return tuple(reports)
     body = {**body, "Image": local.image or body["Image"]}
     create = Create(
-        local.id, task.name, body, connections, mounts, devices, task.rotate_logs, task.expected_volumes
+        local.id,
+        task.name,
+        body,
+        connections,
+        mounts,
+        devices,
+        task.rotate_logs,
+        task.expected_volumes,
+        hostnames.lookup(task, body),
     )
     return (*reports, create)
 

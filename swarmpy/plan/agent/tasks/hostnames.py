@@ -1,0 +1,71 @@
+"""The node's decisions about hostnames that are stored with a task's data (see plan/volumes/hostnames.py).
+
+Services can share a volume, so it has a record for each. A renamed service finds its own by its program.
+"""
+
+import zlib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from swarmpy.model.ids import is_engine_hostname
+from swarmpy.model.images import repository_of
+from swarmpy.model.messages import AssignedTask
+from swarmpy.model.specs import template_view
+
+MAX_RECORDS = 16
+"""Per volume or folder. Those that were written longest ago give way."""
+
+
+class Record(msgspec.Struct, frozen=True, array_like=True):
+    """The hostname with which a service has used some data."""
+
+    service: str
+    """Its name within its stack, which a copy of the stack has too."""
+    program: int
+    """The checksum of its image's name, its command and its variables."""
+    hostname: str
+
+
+@dataclass(frozen=True, slots=True)
+class Lookup:
+    """Where to look for the hostname of a new container, and the record that applies if none is there."""
+
+    sources: tuple[str, ...]
+    default: Record
+
+
+def record_of(task: AssignedTask, hostname: str) -> Record:
+    """Return the record of a task that has this hostname."""
+    spec = template_view(task.template).container
+    program = zlib.crc32(msgspec.json.encode([repository_of(spec.image), *spec.settings]))
+    return Record(task.short_service_name, program, hostname)
+
+
+def lookup(task: AssignedTask, body: Mapping[str, Any]) -> Lookup | None:
+    """Return the lookup for a create request, unless the container has the name of its node or of another."""
+    host = body["HostConfig"]
+    is_borrowed = host.get("UTSMode") or host.get("NetworkMode", "").partition(":")[0] in (
+        "host",
+        "container",
+    )
+    if task.kept_hostname is None or is_borrowed:
+        return None
+    return Lookup(task.kept_hostname.sources, record_of(task, task.kept_hostname.default))
+
+
+def choose(stored: Sequence[Record], default: Record) -> str:
+    """Return the hostname for a new container. An imported archive can hold any records."""
+    valid = [record for record in stored if is_engine_hostname(record.hostname)]
+    own = [record for record in valid if record.service == default.service]
+    renamed = [record for record in valid if record.program == default.program]
+    return (own or renamed or [default])[0].hostname
+
+
+def with_record(stored: Sequence[Record], record: Record) -> tuple[Record, ...]:
+    """Return a source's records after a service has run on it."""
+    if record in stored:
+        return tuple(stored)
+    return (record, *(item for item in stored if item.service != record.service))[:MAX_RECORDS]
