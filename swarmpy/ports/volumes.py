@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass
 from swarmpy.plan.agent.tasks.hostnames import Record
@@ -11,6 +11,14 @@ from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
 
 class VolumeError(Exception):
     """A volume's files could not be read or written. The message is user-facing."""
+
+
+class ImagePath(NamedTuple):
+    """The files that an image has at a path. In a named volume, each `owner` follows its own image."""
+
+    image_id: str
+    path: str
+    owner: str = ""
 
 
 class CopyLink(Protocol):
@@ -80,16 +88,16 @@ class Volumes(Protocol):
     async def is_empty(self, volume: LocalVolume) -> bool:
         """Return whether the volume has no files."""
 
-    async def adopt_image_files(self, name: str, image_id: str, path: str) -> None:
-        """Record which files of a volume, which may be in use, the Engine copied from the image's `path`."""
+    async def adopt_image_files(self, name: str, files_of: ImagePath) -> None:
+        """Record which files of a volume the Engine copied from an image, unless that is on record."""
 
-    async def update_image_files(self, name: str, image_id: str, path: str) -> None:
-        """Replace the recorded files of a volume that is not in use with those at this image's `path`. What
-        tasks have added, changed or deleted stays so.
+    async def update_image_files(self, name: str, files_of: ImagePath, *, removes: bool = True) -> None:
+        """Replace the recorded files of a volume, which may be in use, with those of this image. What tasks
+        have added, changed or deleted stays so. Without `removes`, a later call does the removals.
         """
 
-    async def kept_keys(self, name: str) -> tuple[str, ...]:
-        """Return the paths within the volume of the keys that `update_image_files` kept for its data."""
+    async def kept_files(self, name: str, owner: str) -> tuple[str, ...]:
+        """Return the paths within the volume of files that stayed although the last image changed them."""
 
     async def is_written(self, name: str) -> bool:
         """Return whether the volume's files differ from the recorded ones. This is cheap enough to poll."""

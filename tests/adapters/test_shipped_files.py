@@ -1,5 +1,6 @@
 """A new image replaces the files in a volume that no task has changed, and nothing else."""
 
+import hashlib
 import itertools
 import os
 import shutil
@@ -36,6 +37,10 @@ def read(directory: Path) -> dict[str, str]:
     }
 
 
+def id_of(image: dict[str, str]) -> str:
+    return hashlib.sha256(repr(image).encode()).hexdigest()
+
+
 class Volume:
     def __init__(self, root: Path) -> None:
         self._names = (root / str(number) for number in itertools.count())
@@ -49,7 +54,7 @@ class Volume:
         return self.path
 
     def update(self, image: dict[str, str]) -> dict[str, str]:
-        shipped.update(self.copy(image) if image else None, self.path, "next")
+        shipped.update(self.copy(image) if image else None, self.path, id_of(image))
         return read(self.path)
 
 
@@ -209,12 +214,64 @@ def test_keys_stay_beside_data(volume):
     kept = dict.fromkeys((*KEYS, "gone/old.key"), "1")
     for _ in range(2):
         assert volume.update(two) == two | kept | {"data": "encrypted"}
-        assert shipped.kept_keys(volume.path) == tuple(f"/{name}" for name in sorted(kept))
+        assert shipped.kept_files(volume.path) == tuple(f"/{name}" for name in sorted(kept))
     volume.update(one)
-    assert shipped.kept_keys(volume.path) == ("/new.key",)
+    assert shipped.kept_files(volume.path) == ("/new.key",)
 
 
 def test_keys_follow_the_image_in_a_volume_without_data(volume):
     volume.create(dict.fromkeys(KEYS, "1"))
     assert volume.update(dict.fromkeys(KEYS, "2")) == dict.fromkeys(KEYS, "2")
-    assert shipped.kept_keys(volume.path) == ()
+    assert shipped.kept_files(volume.path) == ()
+
+
+def test_each_service_follows_only_its_own_files(volume):
+    path = volume.copy({"index": "proxy", "upload": "mine"})
+
+    def release(owner, image):
+        shipped.update(volume.copy(image) if image else None, path, id_of(image), owner)
+        return read(path), shipped.kept_files(path, owner)
+
+    theirs = {"index": "proxy", "upload": "mine"}
+    assert release("web", ONE | {"index": "1"}) == (ONE | theirs, ("/index",))
+    assert release("worker", ONE) == release("proxy", {}) == (ONE | theirs, ())
+    assert release("web", TWO | {"index": "1"}) == release("worker", TWO) == (TWO | theirs, ())
+    assert release("worker", ONE) == (ONE | theirs, ())
+    release("worker", TWO)
+    assert release("web", TWO | {"code": "3"}) == (TWO | theirs | {"code": "3"}, ("/index",))
+
+
+def test_changed_file_is_named_when_the_image_changes_it_too(volume):
+    path = volume.create(ONE)
+    for name in ("same", "seed", "old/a"):
+        (path / name).write_text("x")
+    volume.update(TWO)
+    assert shipped.kept_files(path) == ("/old/a", "/seed")
+    volume.update(TWO)
+    assert shipped.kept_files(path) == ("/old/a", "/seed")
+    shipped.update(volume.copy(TWO), path, "third")
+    assert shipped.kept_files(path) == ()
+
+
+def test_volume_of_an_earlier_release_gets_what_it_lacks_and_keeps_the_rest(volume):
+    path = volume.copy({"same": "1", "page": "first", "first.js": "1"})
+    shipped.adopt(volume.copy({"same": "1", "page": "fifth", "fifth.js": "5"}), path, "fifth", "web")
+    shipped.update(volume.copy({"same": "6", "page": "sixth", "fifth.js": "5"}), path, "sixth", "web")
+    assert read(path) == {"same": "6", "page": "first", "first.js": "1", "fifth.js": "5"}
+    assert shipped.kept_files(path, "web") == ("/page",)
+
+
+@pytest.mark.parametrize(("winner", "image"), [("one", ONE), ("two", TWO)])
+def test_files_of_a_running_task_are_removed_only_later(volume, winner, image):
+    path = volume.copy({})
+    shipped.update(volume.copy(ONE), path, "one", "web")
+    shipped.update(volume.copy(TWO), path, "two", "web", removes=False)
+    assert (read(path), shipped.has_leftovers(path, "web")) == (TWO | {"old/a": "1"}, True)
+    shipped.update(volume.copy(image), path, winner, "web")
+    assert (read(path), shipped.has_leftovers(path, "web")) == (image, False)
+
+
+def test_mount_point_of_a_running_container_stays(volume):
+    path = volume.create(ONE)
+    shipped.update(volume.copy(TWO), path, "next", mount_points={"/code", "/old"})
+    assert read(path) == TWO | {"code": "1", "old/a": "1"}

@@ -47,6 +47,12 @@ def read[T](entry: Path, name: str, kind: type[T]) -> T | None:
         raise
 
 
+def names(entry: Path) -> list[str]:
+    """Return the names of a file's attributes."""
+    found = os.listxattr(entry, follow_symlinks=False)
+    return [name.removeprefix(_PREFIX) for name in found if name.startswith(_PREFIX)]
+
+
 def write(entry: Path, name: str, value: object) -> None:
     """Set an attribute, unless the file system has none."""
     try:

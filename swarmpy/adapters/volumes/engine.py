@@ -28,6 +28,7 @@ from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.hostnames import Record
 from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
 from swarmpy.ports import CopyLink, EngineError, StagedVolume, VolumeError
+from swarmpy.ports.volumes import ImagePath
 
 logger = logging.getLogger(__name__)
 
@@ -207,20 +208,31 @@ class EngineVolumes:
         with volume_errors(f"read volume {volume.name}"):
             return await asyncio.to_thread(files.is_empty, Path(volume.mountpoint))
 
-    async def adopt_image_files(self, name: str, image_id: str, path: str) -> None:
+    async def adopt_image_files(self, name: str, files_of: ImagePath) -> None:
         """Record which of the volume's files the Engine copied from the image."""
-        with volume_errors(f"record the image's files in {path}"):
-            await self._image_files.adopt(image_id, path, await self._directory(name))
+        with volume_errors(f"record the image's files in {files_of.path}"):
+            if directory := await self._own_directory(name):
+                await self._image_files.adopt(directory, files_of)
 
-    async def update_image_files(self, name: str, image_id: str, path: str) -> None:
+    async def update_image_files(self, name: str, files_of: ImagePath, *, removes: bool = True) -> None:
         """Give the volume the image's files, except where a task has changed them."""
-        with volume_errors(f"update the image's files in {path}"):
-            await self._image_files.update(image_id, path, await self._directory(name))
+        with volume_errors(f"update the image's files in {files_of.path}"):
+            if directory := await self._own_directory(name):
+                await self._image_files.update(name, directory, files_of, removes=removes)
 
-    async def kept_keys(self, name: str) -> tuple[str, ...]:
-        """Return the keys that the last update of the image's files kept."""
+    async def kept_files(self, name: str, owner: str) -> tuple[str, ...]:
+        """Return the files that the last update of the image's files left as they were."""
         with volume_errors(f"read volume {name}"):
-            return await asyncio.to_thread(shipped.kept_keys, await self._directory(name))
+            directory = await self._own_directory(name)
+            return await asyncio.to_thread(shipped.kept_files, directory, owner) if directory else ()
+
+    async def _own_directory(self, name: str) -> Path | None:
+        """Return a volume's directory if it is on the Engine's file system, to which files can be renamed."""
+        volume = await self._inspect(name)
+        if volume is None or not _is_on_disk(volume):
+            return None
+        directory = Path(volume["Mountpoint"])
+        return None if await asyncio.to_thread(directory.is_mount) else directory
 
     async def is_written(self, name: str) -> bool:
         """Return whether a task has added, changed or deleted a file."""

@@ -7,18 +7,23 @@ volumes' file system, so files can be renamed from it.
 import asyncio
 import json
 import secrets
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from itertools import permutations
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.volumes import files, shipped
+from swarmpy.model.project_mounts import below
 from swarmpy.ports import EngineError
+from swarmpy.ports.volumes import ImagePath
 
 PROBE_LABEL = "io.swarmpy.image-probe"
 MAX_REMEMBERED = 256
 
-Operation = Callable[[Path | None, Path, str], None]
+Operation = Callable[[Path | None, Path, str, str], None]
 """`shipped.adopt` or `shipped.update`."""
 
 
@@ -28,32 +33,60 @@ class ImageFiles:
     def __init__(self, client: DockerClient) -> None:
         self._client = client
         self._lock = asyncio.Lock()
+        self._locks = WeakValueDictionary[Path, asyncio.Lock]()
+        """By volume, because several tasks may start on one."""
         self._without_files: set[tuple[str, str]] = set()
         """(image ID, path) for which no probe is needed."""
 
-    async def adopt(self, image_id: str, path: str, volume: Path) -> None:
-        """Record the image's files at `path` in a volume, once. Raises EngineError or OSError."""
-        if await asyncio.to_thread(shipped.image_of, volume) is None:
-            await self._apply(shipped.adopt, image_id, path, volume)
+    async def adopt(self, volume: Path, files_of: ImagePath) -> None:
+        """Record an image's files in a volume, once. Raises EngineError or OSError."""
+        if await asyncio.to_thread(shipped.image_of, volume, files_of.owner) is None:
+            await self._apply(shipped.adopt, volume, files_of)
 
-    async def update(self, image_id: str, path: str, volume: Path) -> None:
-        """Give a volume the image's files at `path`, unless it has them. Raises EngineError or OSError."""
-        if await asyncio.to_thread(shipped.image_of, volume) != image_id:
-            await self._apply(shipped.update, image_id, path, volume)
+    async def update(self, name: str, volume: Path, files_of: ImagePath, *, removes: bool) -> None:
+        """Give a volume an image's files, unless it has them. Raises EngineError or OSError."""
+        is_due = await asyncio.to_thread(shipped.image_of, volume, files_of.owner) != files_of.image_id
+        if is_due or (removes and await asyncio.to_thread(shipped.has_leftovers, volume, files_of.owner)):
+            update = partial(shipped.update, removes=removes, mount_points=await self._mount_points(name))
+            await self._apply(update, volume, files_of)
 
-    async def _apply(self, operation: Operation, image_id: str, path: str, volume: Path) -> None:
-        if (image_id, path) in self._without_files:
-            await asyncio.to_thread(operation, None, volume, image_id)
-            return
-        name = f"swarmpy-image-probe-{secrets.token_hex(8)}"
-        async with self._lock:
-            try:
-                source = await self._copy(name, image_id, path)
-                if await asyncio.to_thread(files.is_empty, source):
+    async def _mount_points(self, name: str) -> set[str]:
+        """Return the paths within a volume at which running containers have other mounts."""
+        query = {"filters": json.dumps({"volume": [name]})}
+        found = set()
+        for item in await self._client.request("GET", "/containers/json", query=query):
+            for outer, inner in permutations(item["Mounts"], 2):
+                if outer.get("Name") == name and (path := below(inner["Destination"], outer["Destination"])):
+                    found.add(f"/{path}")
+        return found
+
+    async def _apply(self, operation: Operation, volume: Path, files_of: ImagePath) -> None:
+        """A cancellation would remove the probe under the thread, which would take its files for absent."""
+        await asyncio.shield(self._probe_and_apply(operation, volume, files_of))
+
+    async def _probe_and_apply(self, operation: Operation, volume: Path, files_of: ImagePath) -> None:
+        image_id, path, owner = files_of
+        async with self._locks.setdefault(volume, asyncio.Lock()):
+            if (image_id, path) in self._without_files:
+                await asyncio.to_thread(operation, None, volume, image_id, owner)
+                return
+            async with self._probe(image_id, path) as source:
+                is_empty = await asyncio.to_thread(files.is_empty, source)
+                if is_empty:
                     if len(self._without_files) >= MAX_REMEMBERED:
                         self._without_files.clear()
                     self._without_files.add((image_id, path))
-                await asyncio.to_thread(operation, source, volume, image_id)
+                # An image may lack a named volume's folder, whose owner must then not become root.
+                found = None if is_empty and owner else source
+                await asyncio.to_thread(operation, found, volume, image_id, owner)
+
+    @asynccontextmanager
+    async def _probe(self, image_id: str, path: str) -> AsyncIterator[Path]:
+        """Yield a copy of the image's files at `path`."""
+        name = f"swarmpy-image-probe-{secrets.token_hex(8)}"
+        async with self._lock:
+            try:
+                yield await self._copy(name, image_id, path)
             finally:
                 await self._remove(name)
 

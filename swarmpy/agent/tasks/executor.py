@@ -28,6 +28,7 @@ from swarmpy.ports import (
     VolumeError,
     Volumes,
 )
+from swarmpy.ports.volumes import ImagePath
 
 logger = logging.getLogger(__name__)
 
@@ -121,13 +122,17 @@ class TaskExecutor:
         return ""
 
     async def _update_image_files(self, action: Start) -> None:
-        """Bring the kept volumes up to date. If that fails, so does the task: it would run old code."""
-        if self._volumes is None or not action.kept:
+        """Bring the volumes up to date. If that fails, so does the task: it would run old code."""
+        followed = action.followed
+        if self._volumes is None or not (action.kept or followed.volumes):
             return
         image_id = (await self._engine.inspect(action.container_id)).image_id
         try:
             for path, name in action.kept:
-                await self._volumes.update_image_files(name, image_id, path)
+                await self._volumes.update_image_files(name, ImagePath(image_id, path))
+            for path, name in followed.volumes:
+                files_of = ImagePath(image_id, path, followed.owner)
+                await self._volumes.update_image_files(name, files_of, removes=followed.rivals is not None)
         except VolumeError as error:
             raise EngineError(str(error)) from None
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.plan.agent.tasks.model import ImageVolumes, Inspected, InspectVolumes, LocalTask
 from swarmpy.ports import EngineError, EngineUnavailableError, VolumeError, Volumes
+from swarmpy.ports.volumes import ImagePath
 from swarmpy.streams.timers import coalesced
 
 logger = logging.getLogger(__name__)
@@ -36,19 +37,16 @@ class ImageVolumeMonitor:
 
     async def inspect(self, action: InspectVolumes) -> None:
         """Inspect a task's volumes. Raises EngineUnavailableError; no other failure may stop the task."""
-        keys: list[str] = []
+        kept: tuple[str, ...] = ()
         try:
-            for path, name in action.created:
-                if self._volumes is not None:
-                    await self._volumes.adopt_image_files(name, action.image_id, path)
-            for path, name in action.volumes:
-                if self._volumes is not None and not action.is_final and (path, name) not in action.created:
-                    keys += [path + key for key in await self._volumes.kept_keys(name)]
+            if self._volumes is not None:
+                await _follow_image(self._volumes, action)
+                kept = await _kept_files(self._volumes, action)
         except EngineUnavailableError:
             raise
         except (EngineError, VolumeError) as error:
             logger.warning("cannot inspect an image's volumes: image=%s error=%s", action.image_id, error)
-        inspected = Inspected(await self._empty(action.volumes), action.is_final, tuple(keys))
+        inspected = Inspected(await self._empty(action.volumes), action.is_final, kept, action.followed)
         if (local := self._tasks.get(action.key)) is not None:
             self._tasks[action.key] = replace(local, inspected=inspected)
         if self._watched() and (self._poller is None or self._poller.done()):
@@ -90,3 +88,24 @@ class ImageVolumeMonitor:
             except (EngineError, VolumeError) as error:
                 logger.info("cannot read a volume, so it counts as data: volume=%s error=%s", name, error)
         return tuple(empty)
+
+
+async def _follow_image(volumes: Volumes, action: InspectVolumes) -> None:
+    for path, name in action.created:
+        await volumes.adopt_image_files(name, ImagePath(action.image_id, path))
+    if action.is_final:
+        return
+    for path, name in action.followed.volumes:
+        files_of = ImagePath(action.image_id, path, action.followed.owner)
+        await volumes.adopt_image_files(name, files_of)  # for a task that an earlier version started
+        if action.followed.rivals:
+            await volumes.update_image_files(name, files_of)
+
+
+async def _kept_files(volumes: Volumes, action: InspectVolumes) -> tuple[str, ...]:
+    owners = {item: "" for item in action.volumes if item not in action.created}
+    owners |= dict.fromkeys(action.followed.volumes, action.followed.owner)
+    found: list[str] = []
+    for (path, name), owner in owners.items():
+        found += [path + file for file in await volumes.kept_files(name, owner)]
+    return tuple(found)

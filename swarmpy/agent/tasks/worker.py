@@ -600,7 +600,7 @@ class Worker:
                 asyncio.get_running_loop().call_later(delay, self._trigger.refresh)
             return
         if isinstance(action, InspectVolumes):  # that must not stop a task that runs
-            self._update_task(action.key, inspected=Inspected((), action.is_final))
+            self._update_task(action.key, inspected=Inspected((), action.is_final, (), action.followed))
         elif isinstance(action, StoreHostname):
             self._update_task(action.key, hostname_sources=action.sources)
         elif not isinstance(action, FindDatabases) and (local := self.tasks.get(action.key)) is not None:

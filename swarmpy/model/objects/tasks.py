@@ -70,8 +70,8 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """Paths of the image's volumes, kept or not, that held nothing written by a task when the node last
     looked. Any other may hold data. A task that has ended has the result of a look after its exit.
     """
-    kept_keys: tuple[str, ...] = ()
-    """The keys in its image's volumes that are still an earlier image's, because data lies beside them."""
+    kept_files: tuple[str, ...] = ()
+    """Files in its volumes that stayed although its image changed them; see adapters/volumes/shipped.py."""
     layer_databases: tuple[str, ...] = ()
     """For a task that was stopped on request, the SQLite databases that it wrote outside its mounts."""
     covered_volumes: tuple[str, ...] = ()

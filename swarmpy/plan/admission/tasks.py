@@ -37,7 +37,7 @@ TASK_OVERHEAD_BYTES = 1_000
 MAX_IMAGE_VOLUMES = 4
 MAX_PATH_LENGTH = 200
 """What is stored of the volumes that a task's image declares."""
-MAX_KEPT_KEYS = MAX_KEPT_VOLUMES = 16
+MAX_KEPT_FILES = MAX_KEPT_VOLUMES = 16
 """How many of its image's volumes a task can keep."""
 MAX_ROUTE_LENGTH = 253 + 200
 """The longest host and path of a route."""
@@ -54,8 +54,9 @@ def report(now: int, state: ClusterState, command: ReportTasks) -> Admitted:
         if task is None or task.node_id != command.node:
             continue
         names = status.missing_volumes
-        keys = status.kept_keys[:MAX_KEPT_KEYS] if gate_is_open(state) else ()
-        stored = replace(status, missing_volumes=(), kept_keys=tuple(key[:MAX_PATH_LENGTH] for key in keys))
+        files = status.kept_files[:MAX_KEPT_FILES] if gate_is_open(state) else ()
+        files = tuple(path[:MAX_PATH_LENGTH] for path in files if path.isprintable())
+        stored = replace(status, missing_volumes=(), kept_files=files)
         if stored.hostname and not (gate_is_open(state) and is_engine_hostname(stored.hostname)):
             stored = replace(stored, hostname="")  # it becomes a DNS name
         updated = _transition(now, task, stored)

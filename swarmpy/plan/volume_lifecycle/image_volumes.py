@@ -65,13 +65,21 @@ def deployment_warnings(state: ClusterState, service: Service) -> list[str]:
         )
     if kept:
         warnings.append(f"service {service.name}: {describe_kept(kept)}: {NAME_IT}")
-    current = (task for task in running_tasks(state, service) if task.spec_version == service.spec_version)
-    if keys := sorted({key for task in current for key in task.status.kept_keys}):
-        warnings.append(
-            f"service {service.name} keeps {', '.join(keys)} from an earlier image, because the volume's "
-            "data may depend on that: to replace such a file, use 'swarmpy cp'"
-        )
-    return warnings
+    return warnings + kept_file_warnings(state, service)
+
+
+def kept_file_warnings(state: ClusterState, service: Service) -> list[str]:
+    """Name the files in the service's volumes that did not follow its present image."""
+    tasks = (state.task_map_of(service.id) or {}).values()
+    current = (task for task in tasks if task.status.kept_files and task.spec_version == service.spec_version)
+    ran = (task for task in current if task.status.state in (TaskState.RUNNING, TaskState.COMPLETE))
+    if not (paths := sorted({path for task in ran for path in task.status.kept_files})):
+        return []
+    return [
+        f"service {service.name} keeps {', '.join(paths)}, although its new image differs. Such a file is "
+        "not as the last image had it, or is a key that the volume's data may need: to replace it, use "
+        "'swarmpy cp'"
+    ]
 
 
 def update_warnings(state: ClusterState, old: Service | None, new: Service) -> list[str]:

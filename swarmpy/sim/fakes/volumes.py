@@ -18,6 +18,7 @@ from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.hostnames import Record
 from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
 from swarmpy.ports import MAX_CHUNK_BYTES, CopyLink, EngineError, StagedVolume, VolumeError
+from swarmpy.ports.volumes import ImagePath
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.dockerd import Dockerd
 
@@ -183,13 +184,13 @@ class SimVolumes:
         """Return whether the volume has no content."""
         return not self._storage.content[volume.name]
 
-    async def adopt_image_files(self, name: str, image_id: str, path: str) -> None:
+    async def adopt_image_files(self, name: str, files_of: ImagePath) -> None:
         """Do nothing, because a simulated image has no files."""
 
-    async def update_image_files(self, name: str, image_id: str, path: str) -> None:
+    async def update_image_files(self, name: str, files_of: ImagePath, *, removes: bool = True) -> None:
         """Do nothing, because a simulated image has no files."""
 
-    async def kept_keys(self, name: str) -> tuple[str, ...]:
+    async def kept_files(self, name: str, owner: str) -> tuple[str, ...]:
         """Return none, because a simulated image has no files."""
         return ()
 

@@ -72,14 +72,13 @@ def test_a_seed_a_folder_for_uploads_and_volumes_over_the_build(
             site.run("exec", "shop_web", "sh", "-c", "echo x >/uploads/x; cat /uploads/*") == "Uploads\nx\n"
         )
     changed = PROJECT.replace("echo 1", "echo 2")
-    with subtests.test("a volume hides the new page, until the advice is followed"):
+    with subtests.test("the volumes get the new files"):
         log = push({"page": "two", "compose.yaml": changed})
-        assert re.findall(r"volume (\S+) hides", log) == ["shop_pages"]
+        assert "hides" not in log
         assert "it has completed" not in log
-        assert site.run("exec", "shop_web", "cat", "/pages/page") == "one"
-        changed = changed.replace('"pages:/pages", ', "")
-        assert "changed in /node_modules ('module')" in push({"module": "two", "compose.yaml": changed})
-        assert site.run("exec", "shop_web", "cat", "/pages/page", "/uploads/x") == "twox\n"
+        assert site.run("exec", "shop_web", "cat", "/pages/page") == "two"
+        assert "keeps" not in push({"module": "two"})
+        assert site.run("exec", "shop_web", "cat", "/node_modules/module", "/uploads/x") == "twox\n"
         assert runs("seed") == 2
     with subtests.test("a server that exits with 0 fails its release"):
         server = changed.replace('"echo 2"', '[sh, -c, "httpd -p 81; sleep 2"]')

@@ -16,7 +16,8 @@ from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state.changes import Put
 from tests.features.stacks.harness import LABELS, StackHarness, service
 
-WWW = {"Type": "volume", "Source": "s_www", "Target": "/www/", "VolumeOptions": {"Labels": LABELS}}
+WRITABLE = {"Type": "volume", "Source": "s_www", "Target": "/www/", "VolumeOptions": {"Labels": LABELS}}
+WWW = WRITABLE | {"ReadOnly": True}
 
 
 def layer(files, time=0):
@@ -76,6 +77,10 @@ async def test_a_changed_added_or_deleted_file_is_named(rebuild, layers, files):
 
 async def test_new_times_other_folders_and_inner_mounts_do_not_count(rebuild):
     assert await rebuild(layer(PAGES | {"www2/a": b"2", "www/tmp/a": b"2"}, time=1)) == ""
+
+
+async def test_a_volume_that_follows_the_image_does_not_count(rebuild):
+    assert await rebuild(layer({}), mounts=[WRITABLE]) == ""
 
 
 async def test_a_volume_that_never_got_the_files_does_not_count(rebuild):

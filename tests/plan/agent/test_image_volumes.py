@@ -1,12 +1,24 @@
 """The node reports the image volumes that a successor can take over, and does not delete those that are kept."""
 
+import json
+
+import pytest
 from msgspec.structs import replace
 
+from swarmpy.model.images import LABEL, PUSHED
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.agent.tasks.image_volumes import RETENTION
-from swarmpy.plan.agent.tasks.model import FindDatabases, Inspected, InspectVolumes, Remove
+from swarmpy.plan.agent.tasks.model import (
+    FindDatabases,
+    Followed,
+    Inspected,
+    InspectVolumes,
+    Remove,
+    WorkerState,
+)
+from swarmpy.plan.agent.tasks.reconcile import plan
 from swarmpy.plan.volumes.kept import with_mounts
-from tests.plan.agent.task_harness import TEMPLATE, assigned, container, decide, local
+from tests.plan.agent.task_harness import NODE, TEMPLATE, assigned, container, decide, local
 
 VOLUMES = {
     "image_id": "sha256:1",
@@ -92,4 +104,41 @@ def test_container_is_searched_for_databases_only_when_its_task_is_stopped_on_re
 def test_running_task_reports_the_keys_that_were_kept():
     task = local(TaskState.STARTING, inspected=Inspected((), False, ("/data/app.key",)))
     [report] = decide(task, container("running", **VOLUMES))
-    assert report.status.kept_keys == ("/data/app.key",)
+    assert report.status.kept_files == ("/data/app.key",)
+
+
+def built(key, image, state, *mounts):
+    mounts = mounts or ({"Type": "volume", "Source": "static", "Target": "/www/"},)
+    spec = {"Image": f"web:1@sha256:{image * 64}", "Labels": {LABEL: PUSHED}, "Mounts": mounts}
+    task = replace(assigned(template=json.dumps({"ContainerSpec": spec})), id=key)
+    return replace(local(state), assigned=task)
+
+
+def decide_beside(task, other, state):
+    node_state = WorkerState(NODE, "cluster", {"t": task, "other": other}, (container(state),))
+    return [action for action in plan(7, node_state) if action.key == "t"]
+
+
+def test_named_volume_follows_the_built_image_of_the_task_that_remains():
+    task, rival = built("t", "a", TaskState.STARTING), built("other", "b", TaskState.RUNNING)
+    [start] = decide_beside(task, rival, "created")
+    assert start.followed == Followed((("/www", "static"),), "web", None)
+    task = replace(task, inspected=Inspected((), False, (), start.followed))
+    assert not any(isinstance(action, InspectVolumes) for action in decide_beside(task, rival, "running"))
+    [inspection] = decide_beside(task, built("other", "b", TaskState.FAILED), "running")
+    assert inspection.followed.rivals == {"other"}
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"ReadOnly": True},
+        {"Target": "/var/lib/mysql"},
+        {"VolumeOptions": {"NoCopy": True}},
+        {"VolumeOptions": {"DriverConfig": {"Name": "local", "Options": {"device": ":/www"}}}},
+    ],
+)
+def test_other_volumes_do_not_follow(fields):
+    mount = {"Type": "volume", "Source": "static", "Target": "/www"} | fields
+    [start] = decide(built("t", "a", TaskState.STARTING, mount), container("created"))
+    assert start.followed == Followed()

@@ -195,7 +195,7 @@ def test_release_names_the_keys_that_it_keeps(cluster, is_upgraded):
     if not is_upgraded:
         cluster.put(Put(replace(cluster.state.cluster, feature_level=PREVIOUS_LEVEL)))
     [task] = cluster.slots()
-    status = replace(task.status, kept_keys=("/data/app.key",))
+    status = replace(task.status, kept_files=("/data/app.key",))
     cluster.submit(c.ReportTasks(node=task.node_id, statuses=((task.id, status),)))
     warnings = deployment_warnings(cluster.state, cluster.service("db"))
-    assert ["keeps /data/app.key from an earlier image" in text for text in warnings] == [True] * is_upgraded
+    assert ["keeps /data/app.key, although" in text for text in warnings] == [True] * is_upgraded

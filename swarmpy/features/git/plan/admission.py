@@ -22,6 +22,7 @@ from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.releases import history
+from swarmpy.plan.volume_lifecycle.image_volumes import kept_file_warnings
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -380,6 +381,8 @@ def _with_remarks(state: ClusterState, build: Build, release: Release) -> Build:
         for item in state.checkpoints
         if item.stack == build.stack and item.phase == "skipped" and item.since >= release.created_at
     )
+    for service in filter(None, map(state.service_named, release.changed)):
+        warnings += [f"Warning: {text}\n" for text in kept_file_warnings(state, service)]
     remarks = [*warnings, *_first_completions(state, build)]
     if not remarks:
         return build

@@ -1,18 +1,33 @@
 """The node's decisions about volumes that only an image declares. The leader's are in plan/volumes/kept.py.
 
-The node reports their names and which of them are empty, and does not delete those that hold data.
+The node reports their names and which of them are empty, and does not delete those that hold data. It also
+has these volumes, and the named ones over a built image, follow the image's files.
 """
 
 import posixpath
+from collections.abc import Iterator
 
+from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model import storage
-from swarmpy.model.images import repository_of
+from swarmpy.model.images import pushed_id, repository_of
 from swarmpy.model.lifecycle import TERMINAL, TaskState
+from swarmpy.model.limits import MAX_REPLICAS
 from swarmpy.model.objects import VolumeUser
 from swarmpy.model.specs import SECOND, template_view
 from swarmpy.model.streams.volumes import Mark, MarkParams
-from swarmpy.plan.agent.tasks.container import NODE_LABEL
-from swarmpy.plan.agent.tasks.model import Container, ImageVolumes, InspectVolumes, LocalTask, Remove
+from swarmpy.plan.agent.tasks.container import NODE_LABEL, template_context
+from swarmpy.plan.agent.tasks.model import (
+    NOT_FOLLOWED,
+    Container,
+    Followed,
+    ImageVolumes,
+    InspectVolumes,
+    LocalTask,
+    Remove,
+    WorkerState,
+)
+from swarmpy.plan.template import expand_container
+from swarmpy.plan.volumes.built_files import followed_mounts
 from swarmpy.plan.volumes.data import needs_name
 from swarmpy.plan.volumes.mounts import is_from_image, volume_mounts
 
@@ -26,6 +41,34 @@ def kept_volumes(local: LocalTask) -> ImageVolumes:
     return tuple((mount.target, mount.source) for mount in mounts if is_from_image(mount))
 
 
+def followed_volumes(node_state: WorkerState, local: LocalTask) -> Followed:
+    """Return the named volumes that follow the task's image. Neither a canary nor a one-off task changes the
+    files that the service's other tasks use.
+    """
+    task = local.assigned
+    spec = template_view(task.template).container
+    if not followed_mounts(spec) or task.slot > MAX_REPLICAS or task.service_id == task.id:
+        return NOT_FOLLOWED
+    try:
+        volumes = followed_mounts(expand_container(spec, template_context(task, node_state.node)))
+    except TemplateError:
+        return NOT_FOLLOWED  # the task is rejected
+    rivals = list(_with_other_image(node_state, local))
+    have_ended = all(item.status.state in TERMINAL for item in rivals)
+    ended = frozenset(item.id for item in rivals) if have_ended else None
+    return Followed(tuple(volumes.items()), task.short_service_name, ended)
+
+
+def _with_other_image(node_state: WorkerState, local: LocalTask) -> Iterator[LocalTask]:
+    """Yield the service's tasks on this node that have been started with another image."""
+    own = pushed_id(template_view(local.assigned.template).container)
+    for other in node_state.tasks.values():
+        is_sibling = other.assigned.service_id == local.assigned.service_id
+        has_started = other.status.state >= TaskState.STARTING
+        if is_sibling and has_started and pushed_id(template_view(other.assigned.template).container) != own:
+            yield other
+
+
 def _created_volumes(local: LocalTask, container: Container) -> ImageVolumes:
     """Return the image volumes that the Engine created for this container. Those of a job hold no data."""
     if local.assigned.job:
@@ -33,19 +76,26 @@ def _created_volumes(local: LocalTask, container: Container) -> ImageVolumes:
     return tuple(item for item in container.anonymous_volumes if item[0] in container.image_volumes)
 
 
-def inspection(local: LocalTask, container: Container) -> InspectVolumes | None:
+def inspection(node_state: WorkerState, local: LocalTask, container: Container) -> InspectVolumes | None:
     """Return the inspection that is due. There is one after the container's start and one after its exit.
-    If an earlier daemon made that, it is repeated before the container's removal.
+    If an earlier daemon made that, it is repeated before the container's removal. Another follows once the
+    tasks with other images have ended, as after an update with start-first or its rollback.
     """
     is_leaving = local.unassigned or local.assigned.desired is TaskState.REMOVE
     if container.state == "created" or (local.status.state in TERMINAL and not is_leaving):
         return None
     is_final = not container.alive
-    if local.inspected is not None and local.inspected.is_final == is_final:
+    last = local.inspected
+    if last is not None and last.is_final and is_final:
+        return None
+    followed = followed_volumes(node_state, local)
+    if last is not None and last.is_final == is_final and last.followed == followed:
         return None
     created = _created_volumes(local, container)
     volumes = tuple((dict(kept_volumes(local)) | dict(created)).items())
-    return InspectVolumes(local.id, container.image_id, volumes, created, is_final) if volumes else None
+    if not (volumes or followed.volumes):
+        return None
+    return InspectVolumes(local.id, container.image_id, volumes, created, is_final, followed)
 
 
 def reusable_volumes(local: LocalTask, container: Container) -> ImageVolumes:

@@ -21,12 +21,25 @@ ImageVolumes = tuple[tuple[str, str], ...]
 """The path and name of volumes that only a task's image declares."""
 
 
+class Followed(msgspec.Struct, frozen=True):
+    """The named volumes that follow a task's built image, as (path, name), and whose files those are."""
+
+    volumes: tuple[tuple[str, str], ...] = ()
+    owner: str = ""
+    rivals: frozenset[str] | None = frozenset()
+    """The IDs of the service's ended tasks that had another image on this node. None while one still runs."""
+
+
+NOT_FOLLOWED = Followed()
+
+
 class Inspected(msgspec.Struct, frozen=True):
     """The image volumes to which no task had written. `is_final`: the container had exited by then."""
 
     empty: ImageVolumes
     is_final: bool
-    kept_keys: tuple[str, ...] = ()
+    kept_files: tuple[str, ...] = ()
+    followed: Followed = NOT_FOLLOWED
 
 
 class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
@@ -196,7 +209,8 @@ class Start:
     marks: tuple[MarkParams, ...] = ()
     """What to store beside its volumes first."""
     kept: ImageVolumes = ()
-    """The volumes that get the files of its image first."""
+    followed: Followed = NOT_FOLLOWED
+    """Both get the files of its image first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,7 +237,8 @@ class Remove:
 @dataclass(frozen=True, slots=True)
 class InspectVolumes:
     """Find out which of `volumes` are empty, after recording the image's files in those that the Engine has
-    `created` for this container. `is_final`: the container has exited.
+    `created` for this container. `is_final`: the container has exited. Until then, the `followed` volumes get
+    its image's files again, which another task may have replaced.
     """
 
     key: str
@@ -231,6 +246,7 @@ class InspectVolumes:
     volumes: ImageVolumes
     created: ImageVolumes
     is_final: bool
+    followed: Followed = NOT_FOLLOWED
 
 
 @dataclass(frozen=True, slots=True)

@@ -162,8 +162,8 @@ def _plan_task(
 ) -> tuple[Action, ...]:
     if container is not None and container.state == "removing":
         return ()
-    if container and not container.alive and (inspection := image_volumes.inspection(local, container)):
-        return (inspection,)
+    if container and not container.alive and (look := image_volumes.inspection(node_state, local, container)):
+        return (look,)
     if local.unassigned:
         return (_stop_or_remove(now, local, container) if container else Forget(local.id),)
     if local.status.state in TERMINAL:
@@ -206,7 +206,7 @@ def _plan_wanted(
             return (*extension.waits, *_report_starting(now, local, container, extension.note))
         if local.status.state < TaskState.RUNNING and container.pid:  # a mere listing has no exposed ports
             violation = violation or readiness.route_error(local.assigned, container)
-        return _plan_alive(now, local, container, violation)
+        return _plan_alive(now, node_state, local, container, violation)
     if container.state == "created":
         return _plan_created(now, node_state, local, container)
     if 0 < container.started_at < node_state.booted_at and not local.stop_reason:
@@ -315,7 +315,7 @@ def _next_status(
         covered_volumes=container.covered_volumes,
         reusable_volumes=image_volumes.reusable_volumes(local, container),
         empty_volumes=image_volumes.empty_paths(local, container, state),
-        kept_keys=local.inspected.kept_keys if local.inspected else (),
+        kept_files=local.inspected.kept_files if local.inspected else (),
         unlimited_logs=container.alive and container.unlimited_logs,
         exposed_ports=(container.exposed_ports[:MAX_EXPOSED_PORTS] or old.exposed_ports)
         if container.alive
@@ -467,7 +467,8 @@ def _plan_created(
         mounts = _mounts(node_state, local)
     except ValueError as error:
         return (_report_error(now, local, str(error), container),)
-    start = Start(local.id, container.id, mounts, local.assigned.marks, image_volumes.kept_volumes(local))
+    kept, followed = image_volumes.kept_volumes(local), image_volumes.followed_volumes(node_state, local)
+    start = Start(local.id, container.id, mounts, local.assigned.marks, kept, followed)
     if state >= TaskState.STARTING:
         return (start,)
     return Report(local.id, _next_status(now, local, TaskState.STARTING, "starting", container)), start
@@ -490,7 +491,9 @@ def _is_leaving(node_state: WorkerState, container: Container, volumes: tuple[st
     return container.alive or (container.state == "created" and may_start)
 
 
-def _plan_alive(now: int, local: LocalTask, container: Container, violation: str) -> tuple[Action, ...]:
+def _plan_alive(
+    now: int, node_state: WorkerState, local: LocalTask, container: Container, violation: str
+) -> tuple[Action, ...]:
     is_excused = (
         local.status.state < TaskState.RUNNING and now < container.started_at + container.health_grace
     )
@@ -501,7 +504,7 @@ def _plan_alive(now: int, local: LocalTask, container: Container, violation: str
     reason = violation or reason
     if local.stop_reason or reason:
         return _plan_failure(now, local, container, reason)
-    if inspection := image_volumes.inspection(local, container):
+    if inspection := image_volumes.inspection(node_state, local, container):
         return (inspection,)
     if local.status.state < TaskState.RUNNING:
         return _plan_starting(now, local, container)

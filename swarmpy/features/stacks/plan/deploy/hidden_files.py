@@ -1,11 +1,14 @@
 """Finds the volumes that may hide what a new build has changed, and words the warning.
 
-The Engine copies an image's files only into an empty volume. The volume is never changed: it may hold data.
+The Engine copies an image's files only into an empty volume. The node updates most volumes after that
+(plan/volumes/built_files.py). These are the others, such as those on a share or with a read-only mount.
 """
 
 import posixpath
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+
+from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy.model import Step
 from swarmpy.model import project_mounts
@@ -15,8 +18,10 @@ from swarmpy.model.objects import Image, Service
 from swarmpy.model.project_mounts import below
 from swarmpy.model.specs import ContainerSpec
 from swarmpy.plan.orchestrator.slots import new_task
+from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.affinity import sharers
-from swarmpy.plan.volumes.mounts import is_from_image, task_mounts
+from swarmpy.plan.volumes.built_files import followed_mounts
+from swarmpy.plan.volumes.mounts import is_from_image, is_plain, task_mounts
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -41,10 +46,14 @@ def rebuild_of(state: ClusterState, step: Step) -> Rebuild | None:
     if old is None or new is None or old.id == new.id:
         return None
     task = new_task(state.at, state, wanted, 1, origin="stack")
+    followed = followed_mounts(replace(task.view.container, mounts=task_mounts(state, task, "", wanted)))
     volumes = {}
     for mount in task_mounts(state, task, "", wanted):
         hides_on_purpose = mount.volume_options is not None and mount.volume_options.no_copy
-        if state.volumes_named(mount.source) and not (hides_on_purpose or is_from_image(mount)):
+        copies = state.volumes_named(mount.source)
+        is_on_disk = all(map(is_plain, copies)) and not replicas.active(state, mount.source)
+        follows = is_from_image(mount) or (is_on_disk and mount.source in followed.values())
+        if copies and not (hides_on_purpose or follows):
             volumes[posixpath.normpath(mount.target)] = mount.source
     return Rebuild(old, new, task.view.container, volumes) if volumes else None
 
