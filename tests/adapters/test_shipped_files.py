@@ -275,3 +275,9 @@ def test_mount_point_of_a_running_container_stays(volume):
     path = volume.create(ONE)
     shipped.update(volume.copy(TWO), path, "next", mount_points={"/code", "/old"})
     assert read(path) == TWO | {"code": "1", "old/a": "1"}
+
+
+def test_image_adds_no_journal_to_a_database_that_tasks_have_written(volume):
+    (volume.create({"app.db": "seed", "demo.db": "seed"}) / "app.db").write_text("orders")
+    image = dict.fromkeys(("app.db", "app.db-wal", "demo.db", "demo.db-wal"), "developer")
+    assert volume.update(image) == {"app.db": "orders", "demo.db": "developer", "demo.db-wal": "developer"}

@@ -26,14 +26,15 @@ from swarmpy.adapters.volumes.stamps import (
     names_in,
     type_of,
 )
+from swarmpy.model import databases
 
 _IMAGE = "image"
 _KEPT = "kept"
 _LEFTOVERS = "leftovers"
 _KEY_PATTERNS = ("*.key", "*.pem", "secret*")
 _MAX_NAMED = 16
-_DATABASE_MARKERS = ("PG_VERSION", "ibdata1", "WiredTiger")
-"""Identify the directories of PostgreSQL, MySQL and MongoDB, whose files are valid only together."""
+_DATABASE_MARKERS = databases.MARKER_FILES | {"CURRENT"}
+"""Identify the directories of databases, also of LevelDB, whose files are valid only together."""
 _SQLITE_JOURNALS = ("-wal", "-journal")
 """Suffixes of the files that hold changes to a database which may itself look unchanged."""
 
@@ -124,6 +125,8 @@ class _Update:
         stamps.put_entries(directory, deleted)  # if this is cut short, what it removed must not look deleted
         for name in sorted((present | wanted) - deleted):
             shipped = source / name if source and name in wanted else None
+            if shipped and self._is_foreign_journal(directory, name, path):
+                continue
             if name in present and f"{path}/{name}" not in self.mount_points:
                 with suppress(FileNotFoundError, NotADirectoryError):  # a task has just removed it
                     self._update_entry(shipped, directory / name, f"{path}/{name}", present)
@@ -180,6 +183,14 @@ class _Update:
         return any(
             self.stamps.is_entry_written(entry.with_name(entry.name + one), path + one) for one in suffixes
         )
+
+    def _is_foreign_journal(self, directory: Path, name: str, path: str) -> bool:
+        """Return whether the image's file is a journal that would corrupt a database of the tasks."""
+        database = name.rpartition("-")[0]
+        if not (database and name.endswith(_SQLITE_JOURNALS) and os.path.lexists(directory / database)):
+            return False
+        stamp = self.stamps.at(directory / database, f"{path}/{database}")
+        return stamp is None or not stamp.matches(directory / database)
 
     def _replace(self, shipped: Path, entry: Path, old: Stamp, new: Stamp) -> None:
         """Put a new version in the place of an unchanged file, with the owner and mode that a task gave that.
