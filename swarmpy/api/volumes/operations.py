@@ -72,7 +72,7 @@ class VolumeOperations:
             )
         state = await self._control.read_state()
         if stop:
-            _check_can_restart(state, name, node)
+            check_can_restart(state, name, node)
         if (record := state.volume_on(name, node.id)) is not None and record.moved_to:
             moved = f"volume {name} was moved to node {node_name(state, record.moved_to)}"
             await self._emit({"warning": f"{moved}: this is the old copy on {node.hostname}"})
@@ -318,19 +318,19 @@ def _check_no_data(state: ClusterState, volume: vs.LocalVolume, node: Node) -> N
     )
 
 
-def _check_can_restart(state: ClusterState, name: str, node: Node) -> None:
+def check_can_restart(state: ClusterState, name: str, node: Node) -> None:
     """Refuse to stop tasks whose replacements would wait for as long as the node is paused."""
     live = [task for task in tasks_using(state, name, node.id) if task.desired <= TaskState.RUNNING]
     if live and not is_active(state.nodes.get(node.id)):
         raise FailedPrecondition(
-            f"node {node.hostname} accepts no new tasks, so {live[0].name} could not start again after "
-            "--stop: set the node to active first"
+            f"node {node.hostname} accepts no new tasks, so {live[0].name} could not start again once "
+            "it is stopped: set the node to active first"
         )
 
 
 def _check_replaceable(state: ClusterState, name: str, node: Node, *, stop: bool) -> None:
     replicas.check_import(state, name, node.id)
     if stop:
-        _check_can_restart(state, name, node)
+        check_can_restart(state, name, node)
     else:
         _check_unused(state, name, node, "use --stop to stop it while the content is replaced")

@@ -18,6 +18,7 @@ from swarmpy.plan.canary.obstacles import canary_warnings
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.releases.warnings import release_warnings
 from swarmpy.plan.volume_lifecycle import image_volumes
+from swarmpy.plan.volume_lifecycle.renewal import renewal_warnings
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.plan.admission.http_routes import warnings
 
@@ -64,6 +65,7 @@ CHECKS: tuple[Check, ...] = (
     scaling_warnings,
     replication_warnings,
     image_volumes.update_warnings,
+    renewal_warnings,
     dependency_warnings,
     _route_warnings,
     canary_warnings,

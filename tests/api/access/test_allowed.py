@@ -93,6 +93,7 @@ ROUTES = {
         "POST /swarmpy/v1/services/{id}/confirm-password",
         "POST /swarmpy/v1/services/{id}/pause",
         "POST /swarmpy/v1/services/{id}/promote",
+        "POST /swarmpy/v1/services/{id}/renew-volumes",
         "POST /swarmpy/v1/services/{id}/restart",
         "POST /swarmpy/v1/services/{id}/restore",
         "POST /swarmpy/v1/services/{id}/resume",

@@ -125,7 +125,16 @@ GROUP = CommandGroup(
             "swarmpy.cli.commands.service.restart:restart",
             args="SERVICE [SERVICE...]",
             count=(1, -1),
-            flags=(DETACH, QUIET),
+            flags=(
+                DETACH,
+                QUIET,
+                Flag(
+                    "renew-anon-volumes",
+                    BOOL,
+                    "Empty the image's volumes and the anonymous ones, after a snapshot",
+                    short="V",
+                ),
+            ),
             completes="service",
         ),
         _control("resume", "Continue a paused update, or a canary with its next step", DETACH, QUIET),
