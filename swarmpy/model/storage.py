@@ -19,6 +19,7 @@ _NETWORK_TYPES = frozenset(
 )
 _TEMPORARY = ("/tmp", "/var/tmp")  # noqa: S108 - only compared
 _SCRATCH_TREES = (*_TEMPORARY, "/run", "/var/run", "/var/cache", "/var/log")
+_LOG_NAME = re.compile(r"[/_.]logs?$")
 _CACHES = frozenset({"Redis", "Valkey", "Memcached"})
 _PERSISTENCE = re.compile(
     r"""(appendonly|_AOF_ENABLED)[\s="']+yes|--save[\s="']+[1-9]|\.conf\b""", re.IGNORECASE
@@ -87,6 +88,19 @@ def is_scratch_volume(path: str, repository: str, settings: Iterable[str] = ()) 
     """Return whether an image's `VOLUME` holds only files that a task can start without."""
     is_dependency = posixpath.basename(posixpath.normpath(path)) in DEPENDENCY_FOLDERS
     return is_dependency or _is_under(path, _SCRATCH_TREES) or is_cache(repository, settings)
+
+
+def is_log_folder(source: str, target: str) -> bool:
+    """Return whether a volume or bind mount is a folder for one program's logs. A source with an extension
+    may be a file, and all of /var/log may be what a log server stores.
+    """
+    source, target = posixpath.normpath(source), posixpath.normpath(target)
+    if source.startswith("/") and (
+        posixpath.splitext(source)[1] or _is_under(source, ["/dev", "/run", "/var/run"])
+    ):
+        return False
+    is_named = target != "/var/log" and all(map(_LOG_NAME.search, (source, target)))
+    return is_named or target.startswith("/var/log/")
 
 
 def is_database(repository: str, settings: Iterable[str] = ()) -> bool:

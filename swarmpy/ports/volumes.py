@@ -108,6 +108,9 @@ class Volumes(Protocol):
     async def create_folders(self, wanted: VolumeFolders) -> None:
         """Create a volume's missing folders. Any user may write to those, and to a volume that is new."""
 
+    async def create_log_folder(self, path: str) -> None:
+        """Create a bind source for logs if it is missing. Any user may write to it."""
+
     async def link_database(self, container_id: str, link: DatabaseLink, supplied: Mapping[str, str]) -> None:
         """Create a database file if its volume is new, and its link in a container that has not started.
 

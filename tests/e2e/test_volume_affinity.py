@@ -29,8 +29,8 @@ def test_task_keeps_its_data_through_an_update(cluster):
     assert cluster.engine("exec", new, "cat", "/data/file", node=home).stdout == "saved\n"
 
     other = "src=kept,dst=/data,volume-opt=type=tmpfs,volume-opt=device=tmpfs"
-    warnings = cluster.swarmpy("service", "update", "-d", "--mount-add", other, "kept").stderr
-    assert f"volume kept already exists with other driver options (device, type) on node {home}" in warnings
+    error = cluster.swarmpy("service", "update", "-d", "--mount-add", other, "kept", check=False).stderr
+    assert f"volume kept exists on node {home} with another driver or other options" in error
 
 
 @pytest.mark.full

@@ -261,6 +261,11 @@ class EngineVolumes:
             with volume_errors(f"create the folders of volume {wanted.volume}"):
                 await asyncio.to_thread(folders.create, volume["Mountpoint"], wanted)
 
+    async def create_log_folder(self, path: str) -> None:
+        """Create a bind source for logs if it is missing."""
+        with volume_errors(f"create the folder {path}"):
+            await asyncio.to_thread(folders.create_for_logs, Path(path))
+
     async def link_database(self, container_id: str, link: DatabaseLink, supplied: Mapping[str, str]) -> None:
         """Create a database file if its volume is new, and its link in a container that has not started."""
         database = link.database

@@ -4,6 +4,7 @@ import fcntl
 import os
 import stat
 from contextlib import ExitStack, suppress
+from pathlib import Path
 
 from swarmpy.plan.agent.tasks.mounts import VolumeFolders
 
@@ -89,3 +90,11 @@ def _hand_over(directory: int, wanted: VolumeFolders) -> None:
     """
     os.fchown(directory, wanted.uid, wanted.gid)
     os.fchmod(directory, 0o777)
+
+
+def create_for_logs(path: Path) -> None:
+    """Create a folder of the node unless the path exists. Only the image knows which user will write."""
+    for directory in (*reversed(path.parents), path):
+        with suppress(FileExistsError):
+            directory.mkdir()
+            directory.chmod(0o777 if directory == path else 0o755)

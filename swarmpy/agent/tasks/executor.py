@@ -14,11 +14,12 @@ from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.agent.tasks.hostnames import StoredHostnames
 from swarmpy.agent.tasks.image_supply import ImageSupply
-from swarmpy.model.streams.volumes import MarkParams
+from swarmpy.model.streams.volumes import LocalVolume, MarkParams
 from swarmpy.plan.agent.tasks import publishing
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL, ContainerError
 from swarmpy.plan.agent.tasks.model import Create, Pull, Remove, Start, Stop
 from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources, with_mounts
+from swarmpy.plan.volumes.definitions import is_recreated
 from swarmpy.ports import (
     Engine,
     EngineError,
@@ -57,6 +58,14 @@ class MissingVolumesError(Exception):
         self.names = names
 
 
+class VolumeInUseError(Exception):
+    """Other tasks' containers refer to a volume that must be created again."""
+
+    def __init__(self, container_ids: frozenset[str]) -> None:
+        super().__init__(", ".join(sorted(container_ids)))
+        self.container_ids = container_ids
+
+
 class TaskExecutor:
     """Executes a task's Engine actions. `networks` creates the Engine networks that a container needs."""
 
@@ -93,7 +102,7 @@ class TaskExecutor:
         """Execute `action` and return the ID of the container that it creates, the name of the image that it
         pulls, or "".
 
-        Raises EngineError, AlreadyCreatedError or MissingVolumesError.
+        Raises EngineError, AlreadyCreatedError, MissingVolumesError or VolumeInUseError.
         """
         match action:
             case Pull():
@@ -190,7 +199,8 @@ class TaskExecutor:
             config = with_mounts(config, action.mounts, await self._prepare_mounts(action.key, action.mounts))
         for connection in action.connections:
             await self._networks.ensure(connection)
-        await self._check_volumes(action.expected_volumes)
+        if self._volumes is not None:
+            await _prepare_storage(self._volumes, action)
         if action.hostname and self.hostnames:
             config = {**config, "Hostname": await self.hostnames.find(action.hostname)}
         stall_timer = asyncio.get_running_loop().call_later(
@@ -215,13 +225,6 @@ class TaskExecutor:
             raise
         self._untried.add(container_id)
         return container_id
-
-    async def _check_volumes(self, names: tuple[str, ...]) -> None:
-        if self._volumes is None:
-            return
-        gone = [name for name in names if not await self._volumes.exists(name)]
-        if gone:
-            raise MissingVolumesError(tuple(gone))
 
     async def _prepare_mounts(self, task_id: str, mounts: Mounts) -> MountSources:
         try:
@@ -267,3 +270,30 @@ class TaskExecutor:
             return publishing.bind_to_addresses(config, await self._sockets.addresses(names))
         except ContainerError as error:
             raise EngineError(str(error)) from None
+
+
+async def _prepare_storage(volumes: Volumes, action: Create) -> None:
+    """Make the node's volumes and folders what a new container needs."""
+    if gone := [name for name in action.expected_volumes if not await volumes.exists(name)]:
+        raise MissingVolumesError(tuple(gone))
+    for wanted in action.definitions:
+        for volume in await volumes.find(wanted.name):
+            if is_recreated(volume, wanted):
+                await _remove_outdated(volumes, volume)
+    try:
+        for path in action.log_folders:
+            await volumes.create_log_folder(path)
+    except VolumeError as error:
+        raise EngineError(str(error)) from None
+
+
+async def _remove_outdated(volumes: Volumes, volume: LocalVolume) -> None:
+    if standalone := [item.name for item in volume.containers if not item.task_id]:
+        raise EngineError(
+            f"volume {volume.name} cannot get its new options while container {standalone[0]} mounts it: "
+            "remove that container"
+        )
+    if volume.containers:
+        raise VolumeInUseError(frozenset(item.id for item in volume.containers))
+    await volumes.remove(volume.name)
+    logger.info("volume removed, to be created with other options: volume=%s", volume.name)

@@ -24,7 +24,12 @@ from swarmpy.agent.tasks.activity import ActivityMonitor
 from swarmpy.agent.tasks.answers import AnswerMonitor
 from swarmpy.agent.tasks.completion import CompletionMonitor
 from swarmpy.agent.tasks.early_checks import EarlyChecks
-from swarmpy.agent.tasks.executor import AlreadyCreatedError, MissingVolumesError, TaskExecutor
+from swarmpy.agent.tasks.executor import (
+    AlreadyCreatedError,
+    MissingVolumesError,
+    TaskExecutor,
+    VolumeInUseError,
+)
 from swarmpy.agent.tasks.exit_tracker import ExitTracker
 from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.agent.tasks.image_supply import ImageSupply
@@ -558,6 +563,9 @@ class Worker:
         except MissingVolumesError as error:
             if (local := self.tasks.get(action.key)) is not None:
                 self.tasks[action.key] = p.without_volumes(local, error.names)
+        except VolumeInUseError as error:
+            self._update_task(action.key, blockers=error.container_ids)
+            await asyncio.sleep(RETRY_INTERVAL)
         except EngineError as error:
             self._handle_error(action, error)
         except Exception as error:

@@ -34,7 +34,7 @@ from swarmpy.plan.admission import (
     placement,
     validate,
 )
-from swarmpy.plan.admission.volume import departures, replicated, shared, single_writer
+from swarmpy.plan.admission.volume import definitions, departures, replicated, shared, single_writer
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.canary import obstacles, staging
@@ -92,6 +92,7 @@ def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
     service = shared.infer(state, None, service)
     obstacles.check(state, None, service)
     replicated.check(state, None, service)
+    definitions.check(state, None, service)
     created = Put(holds.hold_start(now, service), "service create")
     warnings += api_socket.warnings(None, service, command.spec)
     return [created], Result(id=service.id, warnings=warnings + service_warnings(state, None, service))
@@ -109,6 +110,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
         rolled_back = note_rollback(now, state, _apply_rollback(now, state, service))
         rolled_back = shared.infer(state, service, rolled_back)
         departures.check(state, service, rolled_back, sent.labels)
+        definitions.check(state, service, rolled_back)
         return [Put(rolled_back, "service rollback")], Result(
             id=service.id, warnings=service_warnings(state, service, rolled_back)
         )
@@ -119,6 +121,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
     obstacles.check(state, service.requested, updated)
     replicated.check(state, service.requested, updated)
     departures.check(state, service, updated)
+    definitions.check(state, service, updated)
     if not command.skip_canary:  # a stack's rollback returns to a count that was admitted before
         single_writer.check(state, service, updated)
     stored = _store_update(now, state, service, updated, skip_canary=command.skip_canary)

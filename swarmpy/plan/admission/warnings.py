@@ -8,6 +8,7 @@ from swarmpy.plan.admission.dependencies import dependency_warnings
 from swarmpy.plan.admission.label_warnings import label_warnings
 from swarmpy.plan.admission.limits import limit_warnings
 from swarmpy.plan.admission.placement import placement_warnings
+from swarmpy.plan.admission.volume.definitions import definition_warnings
 from swarmpy.plan.admission.volume.departures import departure_warnings
 from swarmpy.plan.admission.volume.removed import removal_warnings
 from swarmpy.plan.admission.volume.replicated import replication_warnings
@@ -64,6 +65,7 @@ CHECKS: tuple[Check, ...] = (
     sharing_warnings,
     scaling_warnings,
     replication_warnings,
+    definition_warnings,
     image_volumes.update_warnings,
     renewal_warnings,
     dependency_warnings,

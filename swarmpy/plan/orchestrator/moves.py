@@ -66,7 +66,9 @@ def has_data(state: ClusterState, task: Task) -> bool:
     """Return whether the task has a volume or data that no other node could serve at once."""
     for item in data.classify(state, task):
         if item.is_local_volume:
-            if not can_switch_copy(state, item.source, task):
+            if not (
+                can_switch_copy(state, item.source, task) or data.has_only_logs(state, task, item.source)
+            ):
                 return True
         elif item.holds_data and item.kind != "remote" and (item.source or item.is_only_writer):
             return True

@@ -36,6 +36,7 @@ from swarmpy.plan.scheduler.volume_queue import ANY, Dependency, may_have_data
 from swarmpy.plan.volumes import (
     binds,
     data,
+    definitions,
     missing,
     replica_notes,
     replicas,
@@ -396,10 +397,11 @@ class VolumePlacement:
         is_followed = shared.followed_volumes(state, service, task) or binds.pinned_paths(
             state, service, task
         )
-        if not (unusable or group or outdated or is_followed):
+        with_logs = data.nodes_with_logs(state, task)
+        if not (unusable or group or outdated or is_followed or with_logs):
             return None
         allowed = frozenset(state.nodes.rows.keys() - unusable.keys())
-        favoured = allowed - outdated or allowed
+        favoured = allowed & with_logs or allowed - outdated or allowed
         for other in group:
             expressions = other.view.task_template.placement.constraints
             fitting = {key for key in favoured if constraints.node_matches(expressions, state.nodes[key])}
@@ -426,7 +428,14 @@ class VolumePlacement:
                 )
                 own = {item.node_id for item in copies if task.node_id and user_of(task) in item.users}
                 unusable |= dict.fromkeys(state.nodes.rows.keys() - defined - own, wait)
-            if not is_local(requested) or requested.image_path:
+            for item in copies:
+                for other in definitions.tasks_in_the_way(state, requested, item.node_id):
+                    if user_of(other) != user_of(task):
+                        unusable[item.node_id] = Wait(
+                            f"volume {name}, which {user_of(other).name} mounts with other options",
+                            "use the same definition, or another name",
+                        )
+            if not is_local(requested) or requested.image_path or data.has_only_logs(state, task, name):
                 continue
             for item in copies:
                 if writer := _single_writer_of(state, service, task, item):

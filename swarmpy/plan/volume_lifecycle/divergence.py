@@ -12,6 +12,7 @@ from swarmpy.model.objects import Service, Volume, VolumeUser
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volume_lifecycle.inference import can_meet, stays_at_one
 from swarmpy.plan.volumes.affinity import affinity_of, shared_by, spreads_on_purpose
+from swarmpy.plan.volumes.data import has_only_logs
 from swarmpy.plan.volumes.mounts import is_local, mounts_volume
 from swarmpy.state.cluster_state import ClusterState
 
@@ -49,7 +50,8 @@ def _nodes_by_service(state: ClusterState, name: str) -> dict[str, set[str]]:
             service = state.service_named(user.service)
             if service is None or not user.slot or _wants_separate_copies(state, service, name):
                 continue
-            if mounts_volume(state, new_task(state.at, state, service, user.slot, origin="volume"), volume):
+            task = new_task(state.at, state, service, user.slot, origin="volume")
+            if mounts_volume(state, task, volume) and not has_only_logs(state, task, name):
                 nodes.setdefault(service.id, set()).add(volume.node_id)
     return nodes
 

@@ -12,6 +12,7 @@ from swarmpy.plan.volume_lifecycle.relocation import must_leave
 from swarmpy.plan.volumes import binds, replica_notes, replicas
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.copies import is_old_copy, start_elsewhere
+from swarmpy.plan.volumes.data import has_only_logs
 from swarmpy.plan.volumes.homes import is_pinned, keeps_data_of
 from swarmpy.plan.volumes.lineage import predecessors
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, user_of, volume_mounts
@@ -104,7 +105,9 @@ def departure_warnings(state: ClusterState, node: Node, tasks: Iterable[Task]) -
             if (replicated := replicas.active(state, name)) is not None:
                 warnings[replica_notes.drain_warning(state, replicated, node)] = None
                 continue
-            is_tied = user.slot and affinity_of(state, service) != NONE
+            is_tied = (
+                user.slot and affinity_of(state, service) != NONE and not has_only_logs(state, task, name)
+            )
             if not is_tied or not is_local(state.volume_on(name, node.id) or requested):
                 continue
             if (obstacle := obstacle_to_moving(state, name, node)) == "":

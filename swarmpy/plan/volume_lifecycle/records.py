@@ -17,7 +17,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import BindSource, ImageVolume, Task, Volume, VolumeUser
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.types import EMPTY_PLAN, Plan
-from swarmpy.plan.volumes import binds, data, replicas
+from swarmpy.plan.volumes import binds, data, definitions, replicas
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, shared_by
 from swarmpy.plan.volumes.copies import is_old_copy
 from swarmpy.plan.volumes.homes import is_pinned
@@ -146,6 +146,10 @@ class _Recorder:
                 volume = replace(
                     volume, driver=requested.driver, options=dict(requested.options), provisional=False
                 )
+            elif definitions.is_due(state, task.node_id, volume, requested):
+                volume = replace(volume, options=dict(requested.options), folder=None)
+                if not is_local(volume):
+                    volume = replace(volume, users=(), left_by=(), single_writers=())
             is_unwritten = volume.unwritten or (
                 blank.id not in state.volumes and blank.id not in self.changed
             )

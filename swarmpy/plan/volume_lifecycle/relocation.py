@@ -23,7 +23,7 @@ from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler.volumes import obstacle_at_home
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volume_lifecycle.moves import choose_target, next_tasks, volumes_moving_with
-from swarmpy.plan.volumes import shared
+from swarmpy.plan.volumes import data, shared
 from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes, owners, shared_by, sharers
 from swarmpy.plan.volumes.homes import find_home
 from swarmpy.plan.volumes.mounts import task_volumes, tasks_using
@@ -82,7 +82,8 @@ def must_leave(state: ClusterState, volume: Volume, node: Node | None = None) ->
         if not stays and affinity_of(state, service) != REQUIRED:
             task = new_task(state.at, state, service, user.slot, origin="volume")
             followed = () if volume.unwritten else shared.followed_volumes(state, service, task)
-            if volume.name in (*exclusive_volumes(state, service, task), *followed):
+            is_tied = volume.name in (*exclusive_volumes(state, service, task), *followed)
+            if is_tied and not data.has_only_logs(state, task, volume.name):
                 return True
     return False
 

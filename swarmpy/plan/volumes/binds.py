@@ -52,7 +52,9 @@ def pinned_paths(state: ClusterState, service: Service | None, task: Task) -> tu
     if not paths or service is None or affinity_of(state, service) == NONE:
         return ()
     special = {item.path for item in _records(state, paths) if item.content == "special"}
-    return tuple(path for path in paths if path not in special)
+    return tuple(
+        path for path in paths if path not in special and path not in data.log_folders(task.view.container)
+    )
 
 
 def pinned_sources(state: ClusterState) -> list[BindSource]:

@@ -20,12 +20,13 @@ from swarmpy.model.images import repository_of
 from swarmpy.model.labels.volumes import SHARED
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.model.specs import Mount, template_view
+from swarmpy.model.specs import ContainerSpec, Mount, template_view
 from swarmpy.plan.volumes.affinity import (
     affinity_of,
     contested_volumes,
     has_one_replica,
     protects_data,
+    sharers,
     stays_local,
     unshared_names,
 )
@@ -157,7 +158,7 @@ def _bind(state: ClusterState, service: Service | None, task: Task, mount: Mount
         source=path,
         target=mount.target,
         is_written=mount.may_store_data,
-        is_scratch=not mount.may_be_data or "special" in contents,
+        is_scratch=not mount.may_be_data or "special" in contents or path in log_folders(task.view.container),
         is_only_writer=mount.may_store_data and is_alone,
     )
 
@@ -167,6 +168,42 @@ def bound_paths(template: str) -> tuple[str, ...]:
     """Return the bind sources of a task template (JSON) for which `may_be_data` holds."""
     mounts = (mount for mount in template_view(template).container.mounts if mount.type == "bind")
     return tuple(sorted({posixpath.normpath(mount.source) for mount in mounts if mount.may_be_data}))
+
+
+def log_mounts(container: ContainerSpec) -> list[Mount]:
+    """Return the writable mounts that hold only logs. Those of a database may be part of its data."""
+    found = [
+        one
+        for one in container.mounts
+        if one.may_store_data and storage.is_log_folder(one.source, one.target)
+    ]
+    if not found or storage.needs_own_copies(
+        repository_of(container.image), (one.target for one in container.mounts)
+    ):
+        return []
+    others = {one.source for one in container.mounts if one not in found}
+    return [one for one in found if one.source and "{{" not in one.source and one.source not in others]
+
+
+def log_folders(container: ContainerSpec) -> tuple[str, ...]:
+    """Return the bind sources of `log_mounts`. They tie no task to a node, which creates them if needed."""
+    return tuple(posixpath.normpath(one.source) for one in log_mounts(container) if one.type == "bind")
+
+
+def has_only_logs(state: ClusterState, task: Task, name: str) -> bool:
+    """Return whether a volume holds the task's logs, and no other replicated service reads them."""
+    is_for_logs = any(mount.source == name for mount in log_mounts(task.view.container))
+    return is_for_logs and len(sharers(state.services).get(name, ())) <= 1
+
+
+def nodes_with_logs(state: ClusterState, task: Task) -> set[str]:
+    """Return the IDs of the nodes on which the task's slot last wrote to its `log_mounts`."""
+    found = set()
+    for mount in log_mounts(task.view.container):
+        source = posixpath.normpath(mount.source)
+        records = state.bind_sources_at(source) if mount.type == "bind" else state.volumes_named(source)
+        found |= {item.node_id for item in records if user_of(task) in item.users}
+    return found
 
 
 def needs_name(mount: Mount) -> bool:

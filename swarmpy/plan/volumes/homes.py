@@ -58,10 +58,12 @@ def find_home(state: ClusterState, task: Task, service: Service | None = None) -
             shared = [only]  # its writer was removed
         if copies := shared or sources.get(name) or _inherited(state, service, task, name):
             sources[name] = copies
+    logs = {name: sources.pop(name) for name in list(sources) if data.has_only_logs(state, task, name)}
     optional = _take_scratch_volumes(state, task, service, sources)
     if not sources:
         sources = optional
         optional = {}
+    optional |= logs
     by_node: dict[str, list[Volume]] = {}
     for volume in (item for copies in sources.values() for item in copies):
         by_node.setdefault(volume.node_id, []).append(volume)

@@ -205,6 +205,9 @@ class SimVolumes:
     async def create_folders(self, wanted: VolumeFolders) -> None:
         """Do nothing, because a simulated volume has no folders."""
 
+    async def create_log_folder(self, path: str) -> None:
+        """Do nothing, because every folder exists."""
+
     async def link_database(self, container_id: str, link: DatabaseLink, supplied: Mapping[str, str]) -> None:
         """Do nothing, because a simulated container has no files."""
 

@@ -398,3 +398,21 @@ def test_the_grant_of_a_mount_also_covers_creating_its_source(source):
         access.checked_plan(stage.state, stack, stage.steps)
     stage.put(Put(StackGrants(id="s", grants=(f"bind={PATH}",))))
     assert ("directory", "create") in actions(access.checked_plan(stage.state, stack, stage.steps))
+
+
+LOGS = bind() | {"Target": "/var/log/nginx"}
+
+
+@pytest.mark.parametrize("sources", [{}, {"m1": DATA}])
+def test_folder_for_logs_decides_no_node(sources):
+    stage = cluster(**sources)
+    assert actions(stage.deploy(service("web", mounts=[LOGS]), binds=IN_PROJECT)) == [("service", "create")]
+    assert not stage.state.service_named("web").view.task_template.placement.constraints
+
+
+def test_service_that_reads_the_logs_stays_with_their_writer():
+    stage = cluster(m1=DATA)
+    stage.deploy(
+        service("web", mounts=[LOGS]), service("ban", mounts=[bind(read_only=True)]), binds=IN_PROJECT
+    )
+    assert stage.nodes_of("web") == stage.nodes_of("ban") == ["m1"]

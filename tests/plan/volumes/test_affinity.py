@@ -163,14 +163,11 @@ def test_hint_is_given_once_and_only_to_a_movable_single_replica(cluster):
 def test_one_name_with_two_definitions_warns(cluster, name):
     old, new = (mount(name, type="nfs", o="password=hunter2", device=device) for device in (":/a", ":/b"))
     assert cluster.deploy(stateful(mounts=[old])) == ()
-    [home] = cluster.where()
-    on_node = f"already exists with other driver options (device) on node {home},"
-    on_nodes, with_service = cluster.deploy(stateful("other", 0, mounts=[new]))
-    assert on_node in on_nodes
+    cluster.deploy(stateful(replicas=0, mounts=[old]))
+    with_service, recreated = cluster.deploy(stateful("other", 0, mounts=[new]))
     assert with_service.startswith("service db mounts volume data")
-    [changed] = cluster.deploy(stateful(mounts=[new]))
-    assert on_node in changed
-    assert "hunter2" not in on_nodes + with_service + changed
+    assert "with its new options" in recreated
+    assert "hunter2" not in recreated + with_service
 
 
 def test_changed_definition_warns_without_a_known_node(cluster):

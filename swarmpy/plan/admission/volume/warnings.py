@@ -14,7 +14,7 @@ from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import is_dirty, new_task, spec_parts
 from swarmpy.plan.scheduler.volumes import NO_ROOM, obstacle_at_home
 from swarmpy.plan.volume_lifecycle.notes import obstacle_to_moving
-from swarmpy.plan.volumes import affinity, data
+from swarmpy.plan.volumes import affinity, data, definitions
 from swarmpy.plan.volumes.copies import start_elsewhere
 from swarmpy.plan.volumes.homes import allows, find_home, is_pinned
 from swarmpy.plan.volumes.mounts import (
@@ -203,20 +203,12 @@ def _conflicts(state: ClusterState, old: Service | None, new: Service) -> Iterat
     for volume in _requested(new):
         if difference := _difference(wanted.setdefault(volume.name, volume), volume):
             yield f"volume {volume.name} is mounted again with {difference}, which is ignored: use two names"
-    on_nodes = _conflicts_on_nodes(state, old, new)
-    for (name, difference), node_ids in sorted(on_nodes.items()):
+    for (name, difference), node_ids in sorted(_conflicts_on_nodes(state, old, new).items()):
         yield (
             f"volume {name} already exists with {difference} on node "
             f"{listed(node_name(state, key) for key in node_ids)}, and stays as it is there, while "
             "other nodes use the new definition: use a new volume name, or remove it with 'swarmpy volume rm'"
         )
-    if not on_nodes:
-        for volume in _requested(old):
-            if volume.name in wanted and (difference := _difference(wanted[volume.name], volume)):
-                yield (
-                    f"volume {volume.name} had {difference} before, and nodes that already have it keep that "
-                    "definition: use a new volume name"
-                )
     yield from _conflicts_with_services(state, new)
 
 
@@ -257,7 +249,8 @@ def _conflicts_on_nodes(
         slot_keys = (node_id,) if mode_of(new).per_node else slots
         for slot in slot_keys:
             for name, wanted in task_volumes(state, _sample(state, new, slot), node_id, new).items():
-                if name in volumes and (difference := _difference(wanted, volumes[name])):
+                difference = _difference(wanted, volumes[name]) if name in volumes else ""
+                if difference and not definitions.is_due(state, node_id, volumes[name], wanted):
                     found.setdefault((name, difference), set()).add(node_id)
     return found
 

@@ -16,6 +16,7 @@ from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.listeners import AwaitListeners, Listeners
 from swarmpy.plan.agent.tasks.mounts import Mounts
 from swarmpy.plan.template import NodeContext
+from swarmpy.plan.volumes.mounts import NamedVolume
 
 ImageVolumes = tuple[tuple[str, str], ...]
 """The path and name of volumes that only a task's image declares."""
@@ -62,6 +63,8 @@ class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
     unassigned: bool = False
     """Whether the task is no longer assigned. Its container is removed, and then this record."""
     inspected: Inspected | None = None
+    blockers: frozenset[str] = frozenset()
+    """The IDs of the containers that kept one of its volumes from being created again."""
     hostname_sources: tuple[str, ...] = ()
     """Where its hostname has been stored since this process started."""
 
@@ -197,6 +200,10 @@ class Create:
     expected_volumes: tuple[str, ...] = ()
     """The volumes that must exist already."""
     hostname: hostnames.Lookup | None = None
+    definitions: tuple[NamedVolume, ...] = ()
+    """The volumes to remove first if they exist with another device or other options."""
+    log_folders: tuple[str, ...] = ()
+    """The bind sources to create if they are missing."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,6 +23,7 @@ from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan.agent.network import private_networks
 from swarmpy.plan.agent.tasks import (
     answers,
+    definitions,
     hostnames,
     image_volumes,
     layer_databases,
@@ -48,6 +49,7 @@ from swarmpy.plan.agent.tasks.model import (
 )
 from swarmpy.plan.agent.tasks.mounts import Mounts, build_mounts
 from swarmpy.plan.devices import policy_violation
+from swarmpy.plan.volumes.data import log_folders
 
 _MESSAGES = {
     TaskState.ACCEPTED: "accepted",
@@ -123,12 +125,17 @@ def plan(now: int, node_state: WorkerState) -> tuple[Action, ...]:
     for container in node_state.containers:
         by_task.setdefault(container.task_id, []).append(container)
     actions: list[Action] = []
+    blockers = definitions.blockers(node_state)
     for key in sorted(node_state.tasks):
         local = node_state.tasks[key]
         containers = sorted(by_task.pop(key, ()), key=_preference)
         if key in node_state.in_flight:
             actions.extend(_interrupt(local, key in node_state.interruptible))
             continue
+        if containers and containers[0].id in blockers and local.status.state in TERMINAL:
+            local = msgspec.structs.replace(
+                local, assigned=msgspec.structs.replace(local.assigned, desired=TaskState.REMOVE)
+            )
         actions.extend(_plan_task(now, node_state, local, containers[0] if containers else None))
         actions.extend(_remove_surplus(now, containers[1:], node_state))
     if node_state.complete or node_state.shutting_down:
@@ -404,6 +411,9 @@ def _plan_missing(now: int, node_state: WorkerState, local: LocalTask) -> tuple[
         return (*reports, Pull(local.id, str(body["Image"]), task.auth, key))
     if not _has_volumes(node_state, local):  # the Engine would give the image's files to an empty directory
         return tuple(reports)
+    if local.blockers and (note := definitions.wait_note(node_state, local)):
+        waiting = _next_status(now, local, max(state, TaskState.PREPARING), note, None)
+        return (*reports, Report(local.id, waiting)) if local.status.message != note else ()
     body = {**body, "Image": local.image or body["Image"]}
     create = Create(
         local.id,
@@ -415,6 +425,8 @@ def _plan_missing(now: int, node_state: WorkerState, local: LocalTask) -> tuple[
         task.rotate_logs,
         task.expected_volumes,
         hostnames.lookup(task, body),
+        definitions.to_check(node_state, local),
+        log_folders(template_view(task.template).container),
     )
     return (*reports, create)
 

@@ -16,10 +16,12 @@ from swarmpy.features.stacks.plan.deploy.bind_placement import (
 )
 from swarmpy.features.stacks.plan.deploy.delivery import Delivery, is_delivered, is_small_file, was_delivered
 from swarmpy.features.stacks.plan.deploy.model import Bind, OptionalKeys, Stack, Step, Survey
+from swarmpy.model import storage
 from swarmpy.model.project_mounts import below
 from swarmpy.model.specs import Mount, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan.lookup.stacks import is_followed
+from swarmpy.plan.volumes.data import log_mounts
 from swarmpy.state.cluster_state import ClusterState
 
 _TIME_ZONE_FILES = ("/etc/localtime", "/etc/timezone", "/etc/TZ")
@@ -70,6 +72,7 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
                 note = delivery.replace_mount(spec, mount.target, bind)
                 if not is_delivered(state.service_named(name), mount.target):
                     notes.append(note)
+        _leave_out_logs(service, services)
         placement = service.place()
         placements[name] = replace(placement, notes=(*notes, *placement.notes))
         if placement.constraints:
@@ -83,6 +86,17 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
     specs = tuple((texts[service_view(text).name], auth) for text, auth in stack.services)
     resolved = replace(stack, services=specs, files=(*stack.files, *delivery.files.values()))
     return Resolution(resolved, tuple(directories), placements)
+
+
+def _leave_out_logs(service: ServiceBinds, services: list[ServiceBinds]) -> None:
+    """Let no folder for logs decide where the service runs, unless another service reads it there."""
+    others = (
+        one.spec for one in services if one is not service and not one.spec.mode.api_name.startswith("global")
+    )
+    theirs = [mount.source for spec in others for mount in checked_mounts(spec)]
+    for mount in log_mounts(service.spec.task_template.container):
+        if mount in service.mounts and not storage.reaches(theirs, mount.source):
+            service.mounts.remove(mount)
 
 
 def _leave_out_time_zones(service: ServiceBinds, spec: dict[str, Any]) -> Iterator[str]:
