@@ -111,9 +111,9 @@ def _packages_layer(image: BaseImage) -> bytes:
     return path.read_bytes()
 
 
-def provide_images(cluster: Cluster) -> None:
-    """Put both images in the lab's mirror of Docker Hub."""
-    for image in (WORDPRESS, MARIADB):
+def provide_images(cluster: Cluster, wanted: tuple[BaseImage, ...] = (WORDPRESS, MARIADB)) -> None:
+    """Put the images in the lab's mirror of Docker Hub."""
+    for image in wanted:
         mirrored = f"registry:5000/library/{image.reference}"
         with tempfile.NamedTemporaryFile() as file:
             file.write(archive(image))

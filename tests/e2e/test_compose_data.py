@@ -1,0 +1,175 @@
+"""Volumes do on real Engines what a Compose project expects of them, for a deployer with default settings."""
+
+import pytest
+
+from tests.e2e.cluster import wait_until
+from tests.e2e.deployer import Deployer, is_on
+from tests.e2e.private_labs import new_lab
+from tests.e2e.stacks import BUSYBOX
+
+pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(900)]
+
+IDLE = {"command": ["sleep", "9999"], "stop_signal": "SIGKILL"}
+QUICK = {"update_config": {"monitor": "1s"}, "rollback_config": {"monitor": "1s"}}
+START_FIRST = {"update_config": {"monitor": "1s", "order": "start-first", "failure_action": "rollback"}}
+
+
+@pytest.fixture(scope="module")
+def lab():
+    with new_lab("compose-data", workers=1) as cluster:
+        for node in ("m1", "w1"):  # each gets its own
+            cluster.exec_on(node, "mount", "-t", "tmpfs", "tmpfs", "/srv")
+        yield cluster
+
+
+@pytest.fixture
+def user(lab, tmp_path, request):
+    user = Deployer(
+        lab,
+        tmp_path,
+        request.node.name.split("_")[1],
+        "bind=/srv/site/logs",
+        "volume-driver=local",
+        "port=8080",
+    )
+    yield user
+    user.run("stack", "rm", user.stack)
+
+
+def idle(**keys):
+    image = {} if "build" in keys else {"image": BUSYBOX}
+    return IDLE | image | {"deploy": QUICK} | keys
+
+
+def build(user, steps):
+    (user.folder / "Dockerfile").write_text(f"FROM {BUSYBOX}\n{steps}\n")
+
+
+def test_static_files_follow_the_build(user):
+    def release(version, code=0, **keys):
+        build(
+            user,
+            f"RUN mkdir /static; cd /static; for f in page logo app{version}.js; do echo {version} >$f; done",
+        )
+        web = idle(build=".", volumes=["static:/static"], **keys)
+        proxy = idle(volumes=["static:/www:ro"])
+        return user.deploy({"web": web, "proxy": proxy}, {"static": None}, code=code)
+
+    def served():
+        return user.shell("proxy", "cd /www; grep . *").split()
+
+    release(1)
+    user.shell("web", "echo mine >/static/logo; echo mine >/static/upload")
+    proxy = user.task_ids("proxy")
+    said = release(2)
+    assert served() == ["app2.js:2", "logo:mine", "page:2", "upload:mine"]
+    assert "keeps /static/logo, although" in said
+    assert "hides" not in said
+    user.run("stack", "rollback", "--detach=false", user.stack)
+    first = ["app1.js:1", "logo:mine", "page:1", "upload:mine"]
+    assert served() == first
+    assert user.task_ids("proxy") == proxy
+
+    shared = START_FIRST | {"labels": {"io.swarmpy.volume-affinity": "shared"}}
+    release(1, deploy=shared)
+    good = user.task_ids("web")
+    release(3, code=1, deploy=shared, command=["false"])
+    wait_until(lambda: served() == first, 30, "the files of the task that still runs return")
+    assert user.task_ids("web") == good
+    release(4, deploy=shared)
+    wait_until(lambda: served() == ["app4.js:4", "logo:mine", "page:4", "upload:mine"], 30, "old files go")
+
+
+def test_key_and_data_in_an_image_volume_stay(user):
+    def release(version, code=0, **deploy):
+        build(
+            user, f"RUN mkdir /data; echo {version} >/data/code; echo {version} >/data/app.key\nVOLUME /data"
+        )
+        return user.deploy({"app": idle(build=".", deploy=QUICK | deploy)}, code=code)
+
+    release(1)
+    user.shell("app", "echo encrypted >/data/rows")
+    assert "keeps /data/app.key, although" in release(2)
+    assert user.shell("app", "cd /data; grep . *").split() == ["app.key:1", "code:2", "rows:encrypted"]
+    tasks = user.task_ids("app")
+    for change in (START_FIRST, {"replicas": 2}):
+        assert "would start without the data in /data" in release(2, code=1, **change)
+    assert user.task_ids("app") == tasks
+
+
+def test_replicas_with_a_published_port_share_their_volume(user):
+    web = idle(ports=["8080:80"], volumes=["uploads:/uploads"], deploy=QUICK | {"replicas": 2})
+    assert "share" in user.deploy({"web": web}, {"uploads": None})
+    user.shell("web.1", "echo one >/uploads/file")
+    assert user.shell("web.2", "cat /uploads/file") == "one"
+
+
+def test_renaming_a_service_with_its_volume_is_refused(user):
+    user.deploy({"db": idle(volumes=["data:/data"])}, {"data": None})
+    user.shell("db", "echo row >/data/rows")
+    said = user.deploy({"store": idle(volumes=["rows:/data"])}, {"rows": None}, "--prune", code=1)
+    assert "its successor renaming_store would get volume renaming_rows" in said
+    hostname = user.shell("db", "hostname")
+    user.deploy({"store": idle(volumes=["data:/data"])}, {"data": None}, "--prune")
+    assert user.shell("store", "cat /data/rows; hostname").split() == ["row", hostname]
+
+
+def test_logs_do_not_keep_a_site_on_a_drained_node(user, lab):
+    script = "echo started >>/var/log/nginx/access.log && exec sleep 9999"
+    site = idle(volumes=["/srv/site/logs:/var/log/nginx"], user="101", command=["sh", "-c", script])
+    assert "runs only on" not in user.deploy({"site": site})
+    [task] = lab.tasks("logs_site")
+    lab.swarmpy("node", "update", "--availability", "drain", "--wait", task["Node"], seconds=90)
+    try:
+        assert not is_on(lab, "logs_site", task["Node"])
+        assert user.shell("site", "cat /var/log/nginx/access.log") == "started"
+    finally:
+        lab.swarmpy("node", "update", "--availability", "active", task["Node"])
+
+
+def test_options_of_a_volume_reach_every_node(user, lab):
+    def deploy(folder, code=0, command=IDLE["command"], **deploy):
+        # With a server's address, the folder stands for a share, which the lab's kernel cannot serve.
+        share = {"type": "none", "o": "bind,addr=127.0.0.1", "device": f"/srv/{folder}"}
+        app = idle(volumes=["files:/files"], command=command, deploy=QUICK | {"replicas": 2} | deploy)
+        return user.deploy({"app": app}, {"files": {"driver_opts": share}}, code=code)
+
+    def mounted():
+        return [user.shell(f"app.{slot}", "cat /files/name") for slot in (1, 2)]
+
+    for node in ("m1", "w1"):
+        lab.exec_on(node, "sh", "-c", "for f in old new; do mkdir -p /srv/$f; echo $f >/srv/$f/name; done")
+    deploy("old")
+    assert {task["Node"] for task in lab.tasks("options_app")} == {"m1", "w1"}
+    tasks = user.task_ids("app")
+    assert "start-first keeps the old task running" in deploy("new", code=1, **START_FIRST)
+    assert user.task_ids("app") == tasks
+    assert "with its new options" in deploy("new")
+    assert mounted() == ["new", "new"]
+    assert "already exists" not in deploy("new")
+    user.run("service", "rollback", "options_app")
+    assert mounted() == ["old", "old"]
+    deploy("new", code=1, command=["false"], update_config={"monitor": "5s", "failure_action": "rollback"})
+    lab.wait_running("options_app", 2, seconds=60)
+    assert mounted() == ["old", "old"]
+    for node in ("m1", "w1"):
+        assert lab.exec_on(node, "cat", "/srv/old/name", "/srv/new/name").stdout == "old\nnew\n"
+
+
+def test_folder_of_a_bound_volume_changes_with_start_first(user, lab):
+    def deploy(folder):
+        bound = {"type": "none", "o": "bind", "device": f"/srv/bound-{folder}"}
+        return user.deploy(
+            {"app": idle(volumes=["files:/files"], deploy=START_FIRST)}, {"files": {"driver_opts": bound}}
+        )
+
+    for node in ("m1", "w1"):
+        lab.exec_on(node, "mkdir", "-p", "/srv/bound-old", "/srv/bound-new")
+    deploy("old")
+    user.shell("app", "echo old >/files/name")
+    deploy("new")
+    assert user.shell("app", "ls /files") == ""
+    user.run("stack", "rollback", "--detach=false", user.stack)
+    assert user.shell("app", "cat /files/name") == "old"
+    plain = user.deploy({"app": idle(volumes=["files:/files"])}, {"files": {}}, code=1)
+    assert "keep its definition" in plain
