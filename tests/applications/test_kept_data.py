@@ -50,6 +50,7 @@ def test_rabbitmq_keeps_its_queues(tmp_path):
         hostname = user.shell("mq", "hostname")
         [first] = cluster.tasks("shop_mq")
         cluster.swarmpy("snapshot", "create", "--quiet", seconds=120)
+        snapshot = cluster.swarmpy("snapshot", "ls", "--format={{.ID}}").stdout.split()[-1][:12]
         control("eval", DECLARE % "mails")
 
         user.run("stack", "rm", "--detach=false", "shop")
@@ -65,7 +66,9 @@ def test_rabbitmq_keeps_its_queues(tmp_path):
         assert queues() == ["mails", "orders"]
 
         # For a service with another name, only the restored volume knows the hostname.
-        user.run("snapshot", "restore", "--as", "shop_copy", "--from", first["Node"], "shop_mq")
+        user.run(
+            "snapshot", "restore", "--at", snapshot, "--as", "shop_copy", "--from", first["Node"], "shop_mq"
+        )
         services["broker"] = services.pop("mq") | {"volumes": ["copy:/var/lib/rabbitmq"]}
         user.run("service", "rm", "shop_mq")
         user.deploy(services, {"copy": None})

@@ -14,7 +14,9 @@ class Deployer:
         self.folder.mkdir()
         cluster.swarmpy("swarm", "update", "--api-port", "2376")
         create = ("user", "create", stack, "--role=deployer", f"--stack={stack}")
-        token = cluster.swarmpy(*create, *(f"--grant={grant}" for grant in grants)).stdout.strip()
+        token = cluster.swarmpy(*create).stdout.strip()
+        if grants:
+            cluster.swarmpy("grant", "add", stack, *grants)
         self._client = Outsider(cluster, folder, token, "m1")
         # Builds need an Engine, which the client lacks.
         self._client.variables |= cluster.variables | {"DOCKER_HOST": cluster.socket("m1", "ENGINE_HOST")}

@@ -219,10 +219,11 @@ def test_secret_of_another_stack_is_not_taken_over():
     assert stage.state.named(SECRET, "key").view.labels == OTHER
 
 
-def test_changed_volume_definition_is_named_by_every_deployment():
+def test_volume_that_ignores_its_definition_is_named_by_every_deployment():
     stage = StackHarness()
-    stage.deploy(service("db", mounts=[VOLUME]))
     options = {"DriverConfig": {"Name": "local", "Options": {"type": "none", "o": "bind", "device": "/mnt"}}}
+    stage.deploy(service("db", mounts=[VOLUME | {"VolumeOptions": options}]))
+    stage.put(*(Put(replace(volume, options={})) for volume in stage.state.volumes))
     for _ in range(2):
         [step] = stage.deploy(service("db", mounts=[VOLUME | {"VolumeOptions": options}]), recreate=True)
         assert ["volume data already exists" in text for text in step.remaining] == [True]

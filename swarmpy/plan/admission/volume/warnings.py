@@ -203,12 +203,21 @@ def _conflicts(state: ClusterState, old: Service | None, new: Service) -> Iterat
     for volume in _requested(new):
         if difference := _difference(wanted.setdefault(volume.name, volume), volume):
             yield f"volume {volume.name} is mounted again with {difference}, which is ignored: use two names"
-    for (name, difference), node_ids in sorted(_conflicts_on_nodes(state, old, new).items()):
+    on_nodes = _conflicts_on_nodes(state, old, new)
+    for (name, difference), node_ids in sorted(on_nodes.items()):
         yield (
             f"volume {name} already exists with {difference} on node "
             f"{listed(node_name(state, key) for key in node_ids)}, and stays as it is there, while "
             "other nodes use the new definition: use a new volume name, or remove it with 'swarmpy volume rm'"
         )
+    if not on_nodes:
+        for volume in _requested(old):
+            difference = _difference(wanted.get(volume.name, volume), volume)
+            if difference and not definitions.is_recreated(volume, wanted[volume.name]):
+                yield (
+                    f"volume {volume.name} had {difference} before, and nodes that already have it keep that "
+                    "definition: use a new volume name"
+                )
     yield from _conflicts_with_services(state, new)
 
 
