@@ -160,7 +160,8 @@ def test_hint_is_given_once_and_only_to_a_movable_single_replica(cluster):
 
 
 @pytest.mark.parametrize("name", ["data", "data-{{.Task.Slot}}"])
-def test_one_name_with_two_definitions_warns(cluster, name):
+def test_one_name_with_two_definitions_warns(name):
+    cluster = VolumeHarness(new=True)
     old, new = (mount(name, type="nfs", o="password=hunter2", device=device) for device in (":/a", ":/b"))
     assert cluster.deploy(stateful(mounts=[old])) == ()
     cluster.deploy(stateful(replicas=0, mounts=[old]))
