@@ -34,6 +34,7 @@ from swarmpy.plan import levels
 from swarmpy.plan.admission.tasks import split_report
 from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.cluster import disk_settings as disks
+from swarmpy.plan.network.tables import have_networks_changed
 from swarmpy.plan.nodes.status import was_refused
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.ports import Body, Channel, Clock, RemoteError, ReplicatedLog, TransportError
@@ -81,8 +82,10 @@ class Dispatcher:
         self.claims = ClaimArbiter(self._sessions, state, clock, self._heartbeats, prober, own_instance)
         self._gaps = GapTracker(clock, self._responsive_nodes, self._wake_all)
         self._tables = TableCache(state, self._gaps.current)
-        self._drains = DrainTracker(clock, self._responsive_nodes, self._unresponsive_nodes)
         self._batcher = WakeUpBatcher(self._wake_nodes)
+        self._drains = DrainTracker(
+            clock, self._responsive_nodes, self._unresponsive_nodes, self._batcher.delay
+        )
         self._limiter = TickLimiter(MAX_SENDS_PER_TICK)
         self._managers_cache: tuple[object, tuple[m.ManagerPeer, ...]] | None = None
 
@@ -108,7 +111,7 @@ class Dispatcher:
 
     def on_state_change(self, before: ClusterState, after: ClusterState) -> None:
         """Wake the sessions affected by a cluster state change."""
-        if before.cluster is not after.cluster or before.networks is not after.networks:
+        if before.cluster is not after.cluster or have_networks_changed(before, after):
             wake_all = True
         elif before.nodes is not after.nodes:
             wake_all = self._current_managers(before) != self._current_managers(after)
@@ -131,9 +134,10 @@ class Dispatcher:
 
         An assignment includes service fields, so a service change wakes the nodes that run its tasks.
         """
-        changed: list[Task | StandaloneContainer | None] = []
-        for key in changed_ids(before.tasks, after.tasks):
-            changed += (before.tasks.get(key), after.tasks.get(key))
+        tasks = [
+            (before.tasks.get(key), after.tasks.get(key)) for key in changed_ids(before.tasks, after.tasks)
+        ]
+        changed: list[Task | StandaloneContainer | None] = [task for pair in tasks for task in pair]
         for key in changed_ids(before.standalone_containers, after.standalone_containers):
             changed += (before.standalone_containers.get(key), after.standalone_containers.get(key))
         workloads = [item for item in changed if item is not None]
@@ -151,10 +155,7 @@ class Dispatcher:
             for key, session in self._sessions.items()
             if session.networks.tables and (affects_all or not networks.isdisjoint(session.networks.tables))
         }
-        is_urgent = before.nodes is not after.nodes or any(
-            map(_may_have_failed, changed[::2], changed[1::2], strict=True)
-        )
-        self._batcher.add(members - nodes, is_urgent=is_urgent)
+        self._batcher.add(members - nodes, before, after, tasks)
 
     def _wake_nodes(self, nodes: Set[str]) -> None:
         for node_id in sorted(nodes & self._sessions.keys()):  # sorted for determinism
@@ -425,13 +426,13 @@ class Dispatcher:
         desired = session.desired_assignments(state)
         sent = session.sent_tasks
         delays = self._gaps.release_delays()
-        stopping = [
-            key
-            for key in desired
-            if self._drains or session.assignment_cache[key][0].desired > TaskState.RUNNING
-        ]
-        for key in sorted(stopping):
-            task = session.assignment_cache[key][0]
+        tracked = self._drains.task_ids()
+        stopping = {
+            key: task
+            for key, (task, _, _) in session.assignment_cache.items()
+            if key in tracked or (task.desired > TaskState.RUNNING and task.status.state is TaskState.RUNNING)
+        }
+        for key, task in sorted(stopping.items()):
             # What a previous leader sent is unknown, so assume that a running task still receives traffic.
             previous = sent.get(key) or (replace(desired[key], desired=TaskState.RUNNING) if full else None)
             gap_version = self._gaps.opened_in(state, key)
@@ -441,10 +442,12 @@ class Dispatcher:
             if seconds > 0 and previous is not None:
                 desired[key] = replace(previous, counts_listeners=desired[key].counts_listeners)
                 delays.append(seconds)
-        changed = sorted(key for key, one in desired.items() if needs_resend(one, sent.get(key)))
+        rebuilt = [key for key, one in desired.items() if one is not sent.get(key)]
+        changed = sorted(key for key in rebuilt if needs_resend(desired[key], sent.get(key)))
         removed = tuple(sorted(sent.keys() - desired.keys()))
         session.sent_tasks = desired
-        await session.send_payloads(state)
+        if rebuilt or removed:
+            await session.send_payloads(state)
         if full or changed or removed:
             await session.send_assignments(
                 full=full, tasks=[desired[key] for key in changed], removed=removed
@@ -453,13 +456,6 @@ class Dispatcher:
             with suppress(ClusterError):  # the next check tries again
                 await self._submit(WithdrawTask(task=key))
         return min(delays, default=None)
-
-
-def _may_have_failed(old: Task | StandaloneContainer | None, new: Task | StandaloneContainer | None) -> bool:
-    """Return whether a task that should serve has a new status, which may end its traffic."""
-    if not isinstance(old, Task) or not isinstance(new, Task):
-        return False
-    return old.status.state is old.desired is TaskState.RUNNING and old.status != new.status
 
 
 def _rotation_step(cluster: Cluster | None) -> m.RotationStep | None:

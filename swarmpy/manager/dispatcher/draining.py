@@ -37,9 +37,19 @@ class _Wait(NamedTuple):
 
 
 class DrainTracker:
-    """Delays stopping a task until other nodes have stopped sending it traffic."""
+    """Delays stopping a task until other nodes have stopped sending it traffic.
 
-    def __init__(self, clock: Clock, others: ResponsiveNodes, lost: UnresponsiveNodes) -> None:
+    `send_delay` returns the seconds for which their tables are still held back. Those do not count as late.
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        others: ResponsiveNodes,
+        lost: UnresponsiveNodes,
+        send_delay: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        self._send_delay = send_delay
         self._clock = clock
         self._others = others
         self._lost = lost
@@ -72,7 +82,7 @@ class DrainTracker:
         if entry is None:
             service = state.services.get(task.service_id)
             drain = drain_delay(service.view.labels if service else {})
-            entry = draining.DrainingTask(task.id, task.version, now, drain)
+            entry = draining.DrainingTask(task.id, task.version, now + self._send_delay(), drain)
         unconfirmed = []
         if entry.acked_at is None:
             network_ids = {attachment.network_id for attachment in task.networks}
@@ -201,8 +211,9 @@ class DrainTracker:
                 due.add(wait.node_id)
         return due
 
-    def __bool__(self) -> bool:
-        return bool(self._draining_tasks or self._finishing_since)
+    def task_ids(self) -> set[str]:
+        """Return the tasks whose stop is being delayed."""
+        return self._draining_tasks.keys() | self._finishing_since.keys()
 
 
 def _is_on_live_node(state: ClusterState, task_id: str) -> bool:

@@ -17,7 +17,7 @@ class SessionFeed:
     """
 
     def affects_all(self, before: ClusterState, after: ClusterState) -> bool:
-        """Return whether a change may alter what it sends. One of the cluster or a network always may."""
+        """Return whether a change may alter what it sends. One of the cluster always may."""
         return False
 
     def amend(self, state: ClusterState, node: Node | None, update: m.ClusterUpdate) -> m.ClusterUpdate:

@@ -101,8 +101,12 @@ class Session:
     sent_tasks: dict[str, m.AssignedTask] = field(default_factory=dict)
     assignment_cache: dict[str, tuple[Task, Service | None, m.AssignedTask]] = field(default_factory=dict)
     """The last assignment built for each task, with the task and service it was built from."""
+    _cached_for: tuple[object, object] = None, None
+    """The cluster object and the index of dependencies with which `assignment_cache` was built."""
     payloads: set[Reference] = field(default_factory=set)
     """Secrets and configs sent to the agent."""
+    _files: dict[str, set[Reference]] = field(default_factory=dict)
+    """The same by the template that needs them."""
     seq: int = 0
     period: float = 0.0
     """The agent's heartbeat period in seconds: that of the Welcome until a heartbeat confirms another."""
@@ -148,26 +152,44 @@ class Session:
 
     def desired_assignments(self, state: ClusterState) -> dict[str, m.AssignedTask]:
         """Return the node's desired assignments by task ID."""
+        required = state.indexes["service", "requires"]
+        is_same_cluster = self._cached_for[0] is state.cluster and self._cached_for[1] is required
+        self._cached_for = state.cluster, required
+        settled = self.assignment_cache if is_same_cluster else {}
+        services = state.services.rows
         cache = {}
         duties: dict[str, dict[str, ListenerDuties]] = {}
         for key, task in (state.task_map_on(self.node_id) or {}).items():
-            if task.status.state >= TaskState.ASSIGNED:
-                service = state.services.get(task.source_id)
-                entry = self.assignment_cache.get(key)
-                if entry is not None and entry[2].desired is not _desired_state(state, task):
-                    entry = None
-                if entry is not None and entry[2].keeps_unhealthy != is_left_to_leader(state, service, task):
-                    entry = None
-                if entry is None or entry[0] is not task or entry[1] is not service:
-                    entry = (task, service, build_assignment(task, service, state))
-                if task.source_id not in duties:  # they depend on the slot's other tasks
-                    duties[task.source_id] = listener_duties(state, service)
-                own = duties[task.source_id].get(key, NO_DUTIES)
-                if own != _duties_of(entry[2]):
-                    entry = (task, service, replace(entry[2], **own._asdict()))
-                cache[key] = entry
+            match settled.get(key):
+                # A checkpoint delays only a start, and only a required service has duties.
+                case (known, Service() as service, _) as entry if (
+                    known is task
+                    and task.status.state >= TaskState.RUNNING
+                    and service is services.get(service.id)
+                    and service.name.lower() not in required
+                ):
+                    cache[key] = entry
+                case _ if task.status.state >= TaskState.ASSIGNED:
+                    cache[key] = self._assign(state, task, duties)
         self.assignment_cache = cache
         return {key: cached[2] for key, cached in cache.items()}
+
+    def _assign(
+        self, state: ClusterState, task: Task, duties: dict[str, dict[str, ListenerDuties]]
+    ) -> tuple[Task, Service | None, m.AssignedTask]:
+        """Return the task's entry for `assignment_cache`. `duties` collects those of each service."""
+        service = state.services.get(task.source_id)
+        entry = self.assignment_cache.get(task.id)
+        if entry is not None and entry[2].desired is not _desired_state(state, task):
+            entry = None
+        if entry is not None and entry[2].keeps_unhealthy != is_left_to_leader(state, service, task):
+            entry = None
+        if entry is None or entry[0] is not task or entry[1] is not service:
+            entry = (task, service, build_assignment(task, service, state))
+        if task.source_id not in duties:  # they depend on the slot's other tasks
+            duties[task.source_id] = listener_duties(state, service)
+        own = duties[task.source_id].get(task.id, NO_DUTIES)
+        return entry if own == _duties_of(entry[2]) else (task, service, replace(entry[2], **own._asdict()))
 
     async def send(self, message: m.LeaderMessage) -> None:
         """Send one message; concurrent sends are serialized. Raises TransportError."""
@@ -185,7 +207,9 @@ class Session:
             # An adopted task has its files already, and its spec is only the node's word.
             if task.status.state not in TERMINAL and ADOPTED_LABEL not in task.labels
         }
-        needed = {(file.kind, file.id) for text in templates for file in template_view(text).container.files}
+        known = self._files
+        self._files = {text: known[text] if text in known else _files_of(text) for text in templates}
+        needed = set[Reference]().union(*self._files.values())
         sent = self.payloads
         self.payloads = needed
         if withdrawn := sorted(key for _, key in sent - needed):
@@ -210,6 +234,10 @@ class Session:
                 seq=self.seq, full=full, tasks=part, removed=removed, more=number < len(parts)
             )
             await self.send(message)
+
+
+def _files_of(template: str) -> set[Reference]:
+    return {(file.kind, file.id) for file in template_view(template).container.files}
 
 
 def split_assignments(tasks: Iterable[m.AssignedTask]) -> Iterator[tuple[m.AssignedTask, ...]]:

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Generator, Set
 from dataclasses import dataclass, field
 from math import inf
+from operator import is_
 
 from swarmpy.model.messages import NetworkUpdates, RouteGap
 from swarmpy.model.network.tables import NetworkTable, TableDelta, compute_delta, without_same_members
@@ -41,7 +42,9 @@ class TableCache:
         """By network, a table and the deltas to it from those that sessions had."""
         self._stale: set[str] = set()
         """Networks whose services or nodes changed since their tables were built."""
-        self._on_all_nodes: tuple[object, object, frozenset[str]] = None, None, frozenset()
+        self._on_all_nodes: tuple[object, frozenset[str]] = None, frozenset()
+        self._workload_networks: dict[str, tuple[tuple[object, ...], frozenset[str]]] = {}
+        """By node, the networks of its workloads, and what they were derived from."""
         self._awaited: tuple[object, tuple[str, ...]] = None, ()
         self.build_count = 0
         """Number of tables built."""
@@ -53,17 +56,24 @@ class TableCache:
         if before is not state:
             if self._cache:
                 self._stale |= tables.affected_networks(before, state)
+            if tables.have_networks_changed(before, state):
+                self._workload_networks.clear()
+                self._on_all_nodes = None, frozenset()
             self._state = state
         return state
 
     def networks_of(self, node_id: str) -> list[str]:
         """Return the sorted IDs of the networks that the node needs."""
         state = self.state()
-        services, networks, on_all_nodes = self._on_all_nodes
-        if services is not state.services or networks is not state.networks:
+        services, on_all_nodes = self._on_all_nodes
+        if services is not state.services:
             on_all_nodes = tables.cluster_wide_networks(state)
-            self._on_all_nodes = state.services, state.networks, on_all_nodes
-        return sorted(tables.workload_networks(state, node_id) | on_all_nodes)
+            self._on_all_nodes = state.services, on_all_nodes
+        inputs = state.task_map_on(node_id), state.standalones_on(node_id)
+        cached = self._workload_networks.get(node_id)
+        if cached is None or not _are_same(cached[0], inputs):
+            cached = self._workload_networks[node_id] = inputs, tables.workload_networks(state, node_id)
+        return sorted(cached[1] | on_all_nodes)
 
     def awaited(self) -> tuple[str, ...]:
         """Return the sorted IDs of the nodes that have not reconnected since a restore."""
@@ -87,11 +97,7 @@ class TableCache:
             keyring,
         )
         cached = self._cache.get(network_id)
-        if (
-            cached is not None
-            and network_id not in self._stale
-            and all(a is b for a, b in zip(cached[0], inputs, strict=True))
-        ):
+        if cached is not None and network_id not in self._stale and _are_same(cached[0], inputs):
             return cached[1]
         if cached is not None and cached[1].ingress:
             table = update_table(self._ingress_state, state, network, cached[1])
@@ -124,12 +130,18 @@ class TableCache:
         return delta
 
     def prune(self) -> None:
-        """Drop the tables of deleted networks."""
+        """Drop what is cached for deleted networks and nodes."""
         state = self.state()
         for network_id in [key for key in self._cache if key not in state.networks]:
             del self._cache[network_id]
             self._deltas.pop(network_id, None)
         self._stale &= self._cache.keys()
+        if len(self._workload_networks) > len(state.nodes):
+            self._workload_networks.clear()
+
+
+def _are_same(old: tuple[object, ...], new: tuple[object, ...]) -> bool:
+    return all(map(is_, old, new, strict=True))
 
 
 @dataclass(slots=True)

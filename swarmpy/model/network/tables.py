@@ -22,7 +22,7 @@ is 8 bytes larger.
 """
 
 
-class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False, cache_hash=True):
     """The attachment of a task or standalone container to a network, on any node."""
 
     id: str
@@ -68,7 +68,7 @@ class CanaryShare(msgspec.Struct, frozen=True, gc=False):
     percent: int
 
 
-class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False, cache_hash=True):
     """A service on a network. Its backends are its serving endpoints."""
 
     id: str
@@ -197,17 +197,23 @@ class TableDelta(msgspec.Struct, frozen=True, kw_only=True):
 def compute_delta(old: NetworkTable | None, new: NetworkTable) -> TableDelta:
     """Return the delta from `old` (None for no table) to `new`."""
     head = msgspec.structs.replace(new, endpoints=(), services=())
-    old_endpoints = {endpoint.id: endpoint for endpoint in old.endpoints} if old else {}
-    old_services = {service.id: service for service in old.services} if old else {}
-    endpoint_ids = {endpoint.id for endpoint in new.endpoints}
-    service_ids = {service.id for service in new.services}
+    endpoints, gone_endpoints = _diff_rows(old.endpoints if old else (), new.endpoints)
+    services, gone_services = _diff_rows(old.services if old else (), new.services)
     return TableDelta(
         head=head,
-        endpoints=tuple(endpoint for endpoint in new.endpoints if old_endpoints.get(endpoint.id) != endpoint),
-        gone_endpoints=tuple(key for key in old_endpoints if key not in endpoint_ids),
-        services=tuple(service for service in new.services if old_services.get(service.id) != service),
-        gone_services=tuple(key for key in old_services if key not in service_ids),
+        endpoints=endpoints,
+        gone_endpoints=gone_endpoints,
+        services=services,
+        gone_services=gone_services,
     )
+
+
+def _diff_rows[R: (Endpoint, ServiceEntry)](
+    old: tuple[R, ...], new: tuple[R, ...]
+) -> tuple[tuple[R, ...], tuple[str, ...]]:
+    """Return the new or changed rows, and the IDs of those that are gone. Rows cache their hashes."""
+    changed = tuple(sorted(set(new).difference(old), key=_ID))
+    return changed, tuple(sorted(set(map(_ID, old)).difference(map(_ID, new))))
 
 
 def without_same_members(old: NetworkTable | None, delta: TableDelta) -> TableDelta:
@@ -225,19 +231,22 @@ def apply_delta(old: NetworkTable | None, delta: TableDelta) -> NetworkTable:
     if delta.has_same_members:
         assert old is not None, "a session begins with whole tables"
         head = msgspec.structs.replace(head, peers=old.peers, nodes=old.nodes, ports=old.ports)
-    endpoints = {endpoint.id: endpoint for endpoint in old.endpoints} if old else {}
-    services = {service.id: service for service in old.services} if old else {}
-    endpoints.update({endpoint.id: endpoint for endpoint in delta.endpoints})
-    services.update({service.id: service for service in delta.services})
-    for key in delta.gone_endpoints:
-        endpoints.pop(key, None)
-    for key in delta.gone_services:
-        services.pop(key, None)
     return msgspec.structs.replace(
         head,
-        endpoints=tuple(sorted(endpoints.values(), key=_ID)),
-        services=tuple(sorted(services.values(), key=_ID)),
+        endpoints=_merge_rows(old.endpoints if old else (), delta.endpoints, delta.gone_endpoints),
+        services=_merge_rows(old.services if old else (), delta.services, delta.gone_services),
     )
+
+
+def _merge_rows[R: (Endpoint, ServiceEntry)](
+    old: tuple[R, ...], changed: tuple[R, ...], gone: tuple[str, ...]
+) -> tuple[R, ...]:
+    if not changed and not gone:
+        return old
+    rows = {row.id: row for row in (*old, *changed)}
+    for key in gone:
+        rows.pop(key, None)
+    return tuple(sorted(rows.values(), key=_ID))
 
 
 def digest(table: NetworkTable) -> str:

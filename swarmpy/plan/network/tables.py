@@ -121,6 +121,20 @@ def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
     return network_ids | {ingress.id} if ingress is not None else network_ids
 
 
+def have_networks_changed(old: ClusterState, new: ClusterState) -> bool:
+    """Return whether a network differs in more than its allocation cursors, which every new task moves."""
+    return any(
+        _definition(old.networks.get(key)) != _definition(new.networks.get(key))
+        for key in changed_ids(old.networks, new.networks)
+    )
+
+
+def _definition(network: Network | None) -> object:
+    if network is None:
+        return None
+    return network.name, network.spec, network.vni, [(one.subnet, one.gateway) for one in network.subnets]
+
+
 def node_networks(state: ClusterState, node_id: str) -> frozenset[str]:
     """Return the IDs of the networks that the node participates in."""
     return workload_networks(state, node_id) | cluster_wide_networks(state)

@@ -160,11 +160,11 @@ async def test_task_on_down_node_is_no_longer_tracked(cluster: Cluster) -> None:
     await cluster.writer.submit(RemoveService(service="s1"))
     await receive(end, m.NetworkUpdates)
     await pass_time(cluster, end, 0.5)
-    assert cluster.dispatcher._drains
+    assert cluster.dispatcher._drains.task_ids()
     await end.close()
     await cluster.node_is("w1", NodeState.DISCONNECTED)
     await cluster.writer.submit(ObserveNode(node="w1", state=NodeState.DOWN))
-    assert not cluster.dispatcher._drains
+    assert not cluster.dispatcher._drains.task_ids()
 
 
 @pytest.mark.parametrize("ends", [True, False])
