@@ -93,9 +93,11 @@ class NodeNetwork:
 
     def update_tables(self, message: m.NetworkUpdates) -> None:
         """Pass new network tables to the components that depend on them."""
+        networks = self.local_networks()
         self.reconciler.update_tables(message)
         self.engine_networks.stale |= message.full or bool(message.removed)
-        self._trigger.wake()
+        if self.engine_networks.stale or networks != self.local_networks():  # the worker reads nothing else
+            self._trigger.wake()
         self.peer_monitor.wake_up()
         self.attachments.tables_changed()
 
@@ -107,9 +109,9 @@ class NodeNetwork:
         """Return whether the task's namespace is programmed."""
         return self.reconciler.is_ready(task_id)
 
-    def link_error(self, task_id: str) -> str:
-        """Return why the task's links are broken, or ""."""
-        return self.link_monitor.link_error(task_id)
+    def link_errors(self) -> Mapping[str, str]:
+        """Return why tasks' links are broken, by task ID."""
+        return self.link_monitor.errors
 
     def containers_polled(self, started_at: float) -> None:
         """Take note of a listing of the containers that began at `started_at`."""

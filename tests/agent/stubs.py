@@ -43,8 +43,8 @@ class NullTaskNetwork:
     def is_ready(self, task_id: str) -> bool:
         return True
 
-    def link_error(self, task_id: str) -> str:
-        return ""
+    def link_errors(self) -> Mapping[str, str]:
+        return {}
 
     def containers_polled(self, started_at: float) -> None:
         pass

@@ -34,8 +34,9 @@ class ConnectionAborter:
 
     def wake_up(self) -> None:
         """Take note that the tables are in effect in the kernel, or that other nodes are silent."""
-        has_fenced = any(one.fenced for table in self._tables().values() for one in table.endpoints)
-        if has_fenced or self._silent() or any(verdict != _NOTHING for verdict in self._verdicts.values()):
+        overlays = [table for table in self._tables().values() if not table.ingress]
+        fenced = [one for table in overlays for one in table.endpoints if one.fenced]
+        if fenced or self._silent() or any(verdict != _NOTHING for verdict in self._verdicts.values()):
             self._wake.set()
 
     async def run(self) -> None:

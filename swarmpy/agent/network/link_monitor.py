@@ -27,7 +27,8 @@ class LinkMonitor:
         self._on_lost = on_lost
         self._containers_polled_at = -1.0
         self._missing_since: Mapping[p.LinkKey, float] = {}
-        self._errors: dict[str, str] = {}
+        self.errors: Mapping[str, str] = {}
+        """By task ID, why its container must be replaced. A change makes a new mapping."""
 
     def containers_polled(self, started_at: float) -> None:
         """Record a container listing that began at event loop time `started_at`."""
@@ -52,12 +53,8 @@ class LinkMonitor:
             )
             for key, network_ids in decision.lost.items()
         }
-        for key in sorted(errors.keys() - self._errors.keys()):
+        for key in sorted(errors.keys() - self.errors.keys()):
             logger.warning("task lost a network link: task=%s error=%s", key, errors[key])
-        self._errors = errors
+        self.errors = errors
         if errors:
             self._on_lost()
-
-    def link_error(self, task_id: str) -> str:
-        """Return why the task's container must be replaced, or ""."""
-        return self._errors.get(task_id, "")

@@ -111,6 +111,7 @@ class NetworkReconciler:
         self._pending = PendingEndpoints()
         self._preprogram_tasks = set[asyncio.Task[None]]()
         self._ready_sandboxes = frozenset[str]()
+        self._sandbox_tables = local_tables.SandboxTables()
         self._pacing = _Pacing()
         self._link_checks = drift_throttle(30.0)
         self._rule_checks = drift_throttle(5.0)
@@ -423,6 +424,7 @@ class NetworkReconciler:
             defer_additions=self._pacing.defer_additions,
             defer_first_backends=self._pacing.defer_first_backends,
             ready=self._ready_sandboxes,
+            cache=self._sandbox_tables,
         )
 
     def local_address(self) -> str:
@@ -551,7 +553,8 @@ class NetworkReconciler:
     async def _preprogram(self, task_id: str, path: str) -> None:
         if not await self.ports.sandboxes.wait_for(path, timeout=JOIN_TIMEOUT):
             return
-        if table := local_tables.SandboxTables(self.effective_tables).table(task_id):
+        self._sandbox_tables.update(self.effective_tables)
+        if table := self._sandbox_tables.table(task_id):
             await self._rules.preprogram(path, table)
 
     def endpoint_left(self, endpoint_id: str) -> None:

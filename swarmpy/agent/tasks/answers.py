@@ -74,7 +74,7 @@ class AnswerMonitor:
         wanted = {((wait.container_id, wait.pid), wait.probe.route): wait for wait in waits}
         for key, by_route in self._series.items():
             for route, series in by_route.items():
-                if (key, route) not in wanted:
+                if series.task is not None and (key, route) not in wanted:
                     series.cancel()
         for (key, route), wait in wanted.items():
             series = self._find(key, wait, loop.time())

@@ -36,6 +36,7 @@ from swarmpy.agent.tasks.image_supply import ImageSupply
 from swarmpy.agent.tasks.image_volumes import ImageVolumeMonitor
 from swarmpy.agent.tasks.listeners import ListenerMonitor
 from swarmpy.agent.tasks.readiness import ReadinessMonitor
+from swarmpy.agent.tasks.settled import SettledTasks
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import Assignments, ManagerPeer, Payload, Payloads
 from swarmpy.model.objects import TaskStatus
@@ -123,8 +124,8 @@ class TaskNetwork(Protocol):
     def is_ready(self, task_id: str) -> bool:
         """Return whether the network namespace of the task's running container is fully programmed."""
 
-    def link_error(self, task_id: str) -> str:
-        """Return why the task's running container lost a network permanently, or "" if it did not."""
+    def link_errors(self) -> Mapping[str, str]:
+        """Return why running containers have lost a network permanently, by task ID."""
 
     def containers_polled(self, started_at: float) -> None:
         """Handle a new container listing, requested at event loop time `started_at`."""
@@ -190,6 +191,7 @@ class Worker:
         """Keys whose action finished after the last poll began, which may therefore not show its result."""
         self._just_created: dict[str, Container] = {}
         """New containers by task ID, kept until a poll includes them so that they can start at once."""
+        self._settled = SettledTasks()
         self._empty = asyncio.Event()
         self._shutting_down = False
         self._throttle = Throttle(idle_factor=9.0, max_delay=0.25)
@@ -448,7 +450,7 @@ class Worker:
         return replace(
             one,
             network_ready=self._network.is_ready(one.task_id),
-            link_error=self._network.link_error(one.task_id),
+            link_error=self._network.link_errors().get(one.task_id, ""),
         )
 
     def _needed_networks(self) -> set[str]:
@@ -474,16 +476,18 @@ class Worker:
         """Plan and dispatch actions until a plan makes no more status changes."""
         # The last poll may show a new container before all its networks were connected.
         new = {item.id: item for item in self._just_created.values()}
-        listed = (container for container in containers if container.id not in new)
-        containers = tuple(
-            self._annotate(self._completion.annotate(item)) for item in (*listed, *new.values())
-        )
+        listed = [container for container in containers if container.id not in new] + list(new.values())
+        conditions = self._devices.access, self._shutting_down, self._network.link_errors()
+        settled = self._settled.unchanged(asyncio.get_running_loop().time(), self.tasks, listed, conditions)
+        annotated = [
+            one if one.id in settled else self._annotate(self._completion.annotate(one)) for one in listed
+        ]
         while True:
             node_state = WorkerState(
                 node=self._facts(),
                 cluster_id=self._cluster_id,
                 tasks=self.tasks,
-                containers=containers,
+                containers=tuple(annotated),
                 complete=self._state.tasks_complete,
                 in_flight=frozenset(self._in_flight) | self._just_finished,
                 interruptible=frozenset(
@@ -498,6 +502,7 @@ class Worker:
                 shutting_down=self._shutting_down,
                 daemon_paths=self._mounts.daemon_paths,
                 served_volumes=self._state.served_volumes,
+                settled=settled,
             )
             actions = p.plan(self._clock.now(), node_state)
             for action in actions:
@@ -507,6 +512,7 @@ class Worker:
                 self._answers.set_awaited(action for action in actions if isinstance(action, AwaitAnswer))
                 self._listeners.set_awaited(one for one in actions if isinstance(one, AwaitListeners))
                 self._checks.set_awaited(one for one in actions if isinstance(one, AwaitCheck))
+                self._settled.record(node_state, listed, actions)
                 return
 
     def _dispatch(self, action: Action) -> None:

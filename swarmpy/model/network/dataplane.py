@@ -7,6 +7,8 @@ strings without a prefix length unless described as CIDR. A *sandbox* is the pat
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
+from msgspec import Struct
+
 
 @dataclass(frozen=True, slots=True)
 class Link:
@@ -26,8 +28,7 @@ class Link:
     """MAC address of the bridge; "" for any. The ingress network identifies nodes by it."""
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class Neighbor:
+class Neighbor(Struct, frozen=True, order=True, gc=False):
     """A remote endpoint. Frames for `mac` go to `vtep`, and its `addresses` resolve to `mac`."""
 
     mac: str

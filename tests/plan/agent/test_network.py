@@ -1,6 +1,6 @@
 """The agent's network planner: convergence, drift repair and action order."""
 
-from dataclasses import replace
+from copy import replace
 
 from hypothesis import given, settings
 from hypothesis import strategies as st

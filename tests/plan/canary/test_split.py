@@ -47,5 +47,6 @@ def test_a_new_share_is_never_postponed():
     old, new = split.table(), Split(5).table()
     sandboxes = SandboxTables({new.id: new})
     current = SandboxTables({old.id: old}).table(split.stable.id)
-    assert sandboxes.difference(current, sandboxes.table(split.stable.id)) is Difference.OTHER
+    [comparison] = sandboxes.compare({split.stable.id: "/ns"}, {"/ns": current})
+    assert comparison.difference is Difference.OTHER
     assert not mesh_suffices(*(desired_mesh(table, split.stable.node_id) for table in (old, new)))

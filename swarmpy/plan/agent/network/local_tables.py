@@ -6,7 +6,8 @@ Covers links, forwarding entries, sandbox load balancers and the routing mesh.
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 from enum import Enum, auto
-from functools import lru_cache
+from functools import cached_property, lru_cache
+from operator import attrgetter
 from typing import NamedTuple
 
 import msgspec
@@ -29,7 +30,6 @@ from swarmpy.model.network.tables import (
     IngressNode,
     NetworkTable,
     PublishedPort,
-    ServiceEntry,
     encrypted_port,
 )
 from swarmpy.plan.allocator import pools
@@ -58,7 +58,7 @@ def desired_link(table: NetworkTable, node_id: str, local: str, veths: Iterable[
     return Link(
         network_id=table.id,
         vni=table.vni,
-        mtu=max([table.mtu, *(veth.mtu for veth in veths)]),
+        mtu=max({veth.mtu for veth in veths} | {table.mtu}),
         local=local,
         port=encrypted_port(table.port) if table.encrypted else table.port,
         gateways=gateways,
@@ -87,14 +87,11 @@ def dns_addresses(table: NetworkTable) -> tuple[str, ...]:
     return () if table.ingress else tuple(cidr.partition("/")[0] for cidr in table.gateways)
 
 
-def neighbours(table: NetworkTable, node_id: str) -> Iterable[Neighbor]:
-    """Yield the network's neighbors on other nodes."""
-    for endpoint in table.endpoints:
-        if endpoint.node_id != node_id and endpoint.vtep:
-            yield Neighbor(endpoint.mac, endpoint.vtep, endpoint.addresses)
-    for node in table.nodes:
-        if node.id != node_id and node.vtep:
-            yield Neighbor(node.mac, node.vtep, node.addresses)
+def neighbours(table: NetworkTable, node_id: str) -> list[Neighbor]:
+    """Return the network's neighbors on other nodes."""
+    remote: list[Endpoint | IngressNode] = [one for one in table.endpoints if one.node_id != node_id]
+    remote += [node for node in table.nodes if node.id != node_id]
+    return [Neighbor(one.mac, one.vtep, one.addresses) for one in remote if one.vtep]
 
 
 def on_link_subnets(table: NetworkTable, addresses: Collection[str]) -> tuple[str, ...]:
@@ -138,12 +135,12 @@ class _Split(NamedTuple):
     percent: int = 0
 
 
-def _backends(services: Iterable[ServiceEntry], endpoints: Iterable[Endpoint]) -> dict[str, _Backends]:
-    shares = {entry.id: entry.canary.percent for entry in services if entry.canary}
+def _backends(table: NetworkTable, service_ids: Set[str]) -> dict[str, _Backends]:
+    shares = {entry.id: entry.canary.percent for entry in table.services if entry.canary}
     found: dict[str, list[Endpoint]] = {}
-    for endpoint in endpoints:
-        if endpoint.serving or (endpoint.canary and shares.get(endpoint.service_id)):
-            found.setdefault(endpoint.service_id, []).append(endpoint)
+    for one in table.endpoints:
+        if one.service_id in service_ids and (one.serving or (one.canary and shares.get(one.service_id))):
+            found.setdefault(one.service_id, []).append(one)
     return {key: _Backends(tuple(items), shares.get(key, 0)) for key, items in found.items()}
 
 
@@ -151,11 +148,9 @@ def _same_family(address: str, others: Iterable[str]) -> tuple[str, ...]:
     return tuple(other for other in others if (":" in other) == (":" in address))
 
 
-@lru_cache(maxsize=64)  # each version of a table is planned several times
-def _services(
-    services: tuple[ServiceEntry, ...], endpoints: tuple[Endpoint, ...]
-) -> tuple[VirtualService, ...]:
-    backends = _backends(services, endpoints)
+def _virtual_services(table: NetworkTable) -> tuple[VirtualService, ...]:
+    services = [entry for entry in table.services if entry.vips]
+    backends = _backends(table, {entry.id for entry in services})
     result: list[VirtualService] = []
     for entry in services:
         found = backends.get(entry.id, _Backends())
@@ -177,6 +172,7 @@ _MAX_CACHED_BACKENDS = 32
 class Difference(Enum):
     """How a programmed load balancer differs from the desired one, which decides how long it may wait."""
 
+    NONE = auto()
     MORE_BACKENDS = auto()
     """It reaches every service, and lacks at most some of their backends."""
     FIRST_BACKENDS = auto()
@@ -245,77 +241,135 @@ def _return_routes(table: NetworkTable, *, ipv6: bool) -> tuple[Return, ...]:
     )
 
 
-def _dns_path(attachments: Sequence[tuple[NetworkTable, Endpoint]]) -> DnsPath | None:
-    """Return the path to the first network's DNS server. Each answers for all of a container's networks."""
-    internal = all(table.internal for table, _ in attachments)
-    for table, endpoint in attachments:
-        client = _first_address(4, endpoint.addresses)
+class _Shared(NamedTuple):
+    """What a network adds to the table of every sandbox on it. Most changes of its table leave this alone."""
+
+    services: tuple[VirtualService, ...]
+    nodes: tuple[IngressNode, ...]
+    dns_server: str
+    ingress: bool
+    isolated: bool
+    internal: bool
+
+
+class _Network:
+    """One version of a network's table, as its sandboxes need it."""
+
+    def __init__(self, table: NetworkTable) -> None:
+        self.table = table
+        self.addresses = {one.id: one.addresses for one in table.endpoints}
         server = _first_address(4, dns_addresses(table))
-        if client and server:
-            return DnsPath(client, server, internal)
+        self.shared = _Shared(
+            _virtual_services(table), table.nodes, server, table.ingress, table.isolated, table.internal
+        )
+
+    @cached_property
+    def returns(self) -> dict[bool, tuple[Return, ...]]:
+        """The return routes, by whether the sandbox has IPv6."""
+        return {ipv6: _return_routes(self.table, ipv6=ipv6) for ipv6 in (False, True)}
+
+
+def _affected_tasks(old: _Network | None, new: _Network | None) -> set[str]:
+    """Return the tasks whose sandbox tables may differ between two versions of a network."""
+    if old is not None and new is not None and old.shared == new.shared:
+        return {key for key, _ in old.addresses.items() ^ new.addresses.items()}
+    return {key for one in (old, new) if one is not None for key in one.addresses}
+
+
+def _dns_path(task_id: str, networks: Sequence[_Network]) -> DnsPath | None:
+    """Return the path to the first network's DNS server. Each answers for all of a container's networks."""
+    for network in networks:
+        if network.shared.dns_server and (client := _first_address(4, network.addresses[task_id])):
+            return DnsPath(client, network.shared.dns_server, all(one.shared.internal for one in networks))
     return None
 
 
+class Comparison(NamedTuple):
+    """A sandbox's path, its programmed and its desired table, and how they differ."""
+
+    path: str
+    programmed: SandboxTable | None
+    table: SandboxTable
+    difference: Difference
+
+
 class SandboxTables:
-    """Builds sandbox tables, caching the parts shared by containers on the same networks."""
+    """Builds and compares sandbox tables. It keeps the results that an `update` does not affect.
 
-    def __init__(self, tables: Mapping[str, NetworkTable]) -> None:
-        self._tables = tables
+    A new instance must always give the same results.
+    """
+
+    def __init__(self, tables: Mapping[str, NetworkTable] = frozendict()) -> None:
+        self._networks: dict[str, _Network] = {}
         self._services: dict[tuple[str, ...], tuple[VirtualService, ...]] = {}
-        self._by_network: dict[str, tuple[VirtualService, ...]] = {}
-        self._routes_cache: dict[tuple[str, bool], tuple[Return, ...]] = {}
-        self._attachments: dict[str, list[tuple[NetworkTable, Endpoint]]] | None = None
-        self._differences: dict[tuple[int, int], Difference] = {}
+        """By the IDs of a sandbox's networks. Many containers share these tuples."""
+        self._comparisons: dict[str, Comparison] = {}
+        """By task ID."""
+        self.update(tables)
 
-    def _task_attachments(self, task_id: str) -> list[tuple[NetworkTable, Endpoint]]:
-        if self._attachments is None:
-            self._attachments = {}
-            for _, table in sorted(self._tables.items()):
-                for endpoint in table.endpoints:
-                    self._attachments.setdefault(endpoint.id, []).append((table, endpoint))
-        return self._attachments.get(task_id, [])
+    def update(self, tables: Mapping[str, NetworkTable]) -> None:
+        """Follow a change of the network tables."""
+        before = self._networks
+        self._networks = {
+            key: before[key] if key in before and before[key].table is table else _Network(table)
+            for key, table in sorted(tables.items())
+        }
+        for key in before.keys() | self._networks.keys():
+            if before.get(key) is not self._networks.get(key):
+                self._services = {ids: found for ids, found in self._services.items() if key not in ids}
+                for task_id in _affected_tasks(before.get(key), self._networks.get(key)):
+                    self._comparisons.pop(task_id, None)
 
     def table(self, task_id: str) -> SandboxTable | None:
         """Return the desired table for the task's sandbox, or None if the task is in no network table."""
-        attachments = self._task_attachments(task_id)
-        if not attachments:
+        networks = [one for one in self._networks.values() if task_id in one.addresses]
+        if not networks:
             return None
         address = address6 = ""
         returns: tuple[Return, ...] = ()
         peers: tuple[str, ...] = ()
-        for table, endpoint in attachments:
-            if table.ingress:
-                address = _first_address(4, endpoint.addresses)
-                address6 = _first_address(6, endpoint.addresses)
-                returns = self._cached_return_routes(table, ipv6=bool(address6))
-                peers = tuple(item.mac for item in returns) if table.isolated else ()
-        services = self._cached_services([table for table, _ in attachments])
-        return SandboxTable(services, address, returns, address6, peers, _dns_path(attachments))
+        for network in networks:
+            if network.shared.ingress:
+                address = _first_address(4, network.addresses[task_id])
+                address6 = _first_address(6, network.addresses[task_id])
+                returns = network.returns[bool(address6)]
+                peers = tuple(map(attrgetter("mac"), returns)) if network.shared.isolated else ()
+        ids = tuple(one.table.id for one in networks)
+        if ids not in self._services:
+            services = [service for one in networks for service in one.shared.services]
+            self._services[ids] = tuple(sorted(services, key=attrgetter("vip")))
+        return SandboxTable(
+            self._services[ids], address, returns, address6, peers, _dns_path(task_id, networks)
+        )
 
-    def difference(self, current: SandboxTable | None, desired: SandboxTable) -> Difference:
-        """Compare a sandbox's table with the desired one, which must come from this instance."""
-        if current is None or not current.has_settings_of(desired):
-            return Difference.OTHER
-        cache_key = id(current.services), id(desired.services)  # many containers share these tuples
-        if cache_key not in self._differences:
-            self._differences[cache_key] = _compare_services(current.services, desired.services)
-        return self._differences[cache_key]
+    def compare(self, paths: Mapping[str, str], programmed: Mapping[str, SandboxTable]) -> list[Comparison]:
+        """Compare the sandboxes at `paths`, which are by task ID, with what is `programmed` there."""
+        known = self._comparisons
+        self._comparisons = {}
+        differences: dict[tuple[int, int], Difference] = {}
+        for task_id, path in sorted(paths.items()):
+            current = programmed.get(path)
+            last = known.get(task_id)
+            if last is not None and last.path == path and last.programmed is current:
+                self._comparisons[task_id] = last
+            elif table := last.table if last else self.table(task_id):
+                self._comparisons[task_id] = Comparison(
+                    path, current, table, _compare_tables(current, table, differences)
+                )
+        return list(self._comparisons.values())
 
-    def _cached_services(self, tables: Sequence[NetworkTable]) -> tuple[VirtualService, ...]:
-        network_ids = tuple(table.id for table in tables)
-        if network_ids not in self._services:
-            found: list[VirtualService] = []
-            for table in tables:
-                if table.id not in self._by_network:  # `_services` hashes the whole table
-                    self._by_network[table.id] = _services(table.services, table.endpoints)
-                found += self._by_network[table.id]
-            self._services[network_ids] = tuple(sorted(found, key=lambda service: service.vip))
-        return self._services[network_ids]
 
-    def _cached_return_routes(self, table: NetworkTable, *, ipv6: bool) -> tuple[Return, ...]:
-        if (table.id, ipv6) not in self._routes_cache:
-            self._routes_cache[table.id, ipv6] = _return_routes(table, ipv6=ipv6)
-        return self._routes_cache[table.id, ipv6]
+def _compare_tables(
+    current: SandboxTable | None, desired: SandboxTable, known: dict[tuple[int, int], Difference]
+) -> Difference:
+    """`known` collects the differences between tuples of services, by their identities."""
+    if current is None or not current.has_settings_of(desired):
+        return Difference.OTHER
+    key = id(current.services), id(desired.services)
+    if key not in known:
+        is_same = current.services == desired.services
+        known[key] = Difference.NONE if is_same else _compare_services(current.services, desired.services)
+    return known[key]
 
 
 # ---------------------------------------------------------------- routing mesh
@@ -331,7 +385,7 @@ def desired_mesh(
     node = _ingress_node(table, node_id)
     if node is None:
         return None
-    backends = _backends(table.services, table.endpoints)
+    backends = _backends(table, {port.service_id for port in table.ports})
     ipv6 = bool(_first_address(6, node.addresses))
     udp = {PROBE_PORT, table.port, encrypted_port(table.port)}
     reserved = {"tcp": reserved_ports, "udp": udp}

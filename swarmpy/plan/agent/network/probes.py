@@ -227,7 +227,7 @@ def exclude_lost_peers(table: NetworkTable, lost: frozenset[str]) -> NetworkTabl
     A service whose backends are all on lost peers keeps them, because they might still respond, unless it has
     a reachable canary with a share of the traffic.
     """
-    if not any((one.serving or one.canary) and one.vtep in lost for one in table.endpoints):
+    if not lost or lost.isdisjoint({one.vtep for one in table.endpoints if one.serving or one.canary}):
         return table
     reachable = [one for one in table.endpoints if one.vtep not in lost]
     sharing = {entry.id for entry in table.services if entry.canary and entry.canary.percent}
@@ -240,7 +240,8 @@ def exclude_lost_peers(table: NetworkTable, lost: frozenset[str]) -> NetworkTabl
         excluded = one.service_id in alive or one.service_id in only_canary
         return replace(one, serving=False, canary=False) if excluded else one
 
-    return replace(table, endpoints=tuple(mask(endpoint) for endpoint in table.endpoints))
+    endpoints = [mask(one) if one.canary or one.vtep in lost else one for one in table.endpoints]
+    return replace(table, endpoints=tuple(endpoints))
 
 
 def peer_addresses(tables: Mapping[str, NetworkTable]) -> frozenset[str]:

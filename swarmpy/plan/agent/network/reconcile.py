@@ -13,6 +13,7 @@ from swarmpy.model.network.tables import NetworkTable
 from swarmpy.plan.agent.network import firewall
 from swarmpy.plan.agent.network.firewall import SecurityState, SetFirewall, SetIpsec
 from swarmpy.plan.agent.network.local_tables import (
+    Comparison,
     Difference,
     SandboxTables,
     desired_link,
@@ -39,6 +40,7 @@ class NetworkState:
     - `defer_additions`: postpone updates that only add backends to services that are already reachable.
     - `defer_first_backends`: postpone updates that add a service's first backends to a `ready` sandbox.
     - `ready`: the last result of `ready_sandboxes`.
+    - `cache`: the previous plan's, which changes no result. Sandboxes that a change leaves alone cost little.
     """
 
     node_id: str
@@ -58,11 +60,19 @@ class NetworkState:
     defer_additions: bool = False
     defer_first_backends: bool = False
     ready: frozenset[str] = frozenset()
+    cache: SandboxTables = field(default_factory=SandboxTables, compare=False, repr=False)
 
     @cached_property
-    def comparisons(self) -> tuple[tuple[str, SandboxTable, Difference], ...]:
-        """Each sandbox's path and desired table, and how its programmed table differs."""
-        return tuple(_compare_sandboxes(self))
+    def comparisons(self) -> list[Comparison]:
+        """How each sandbox's programmed table differs from the desired one."""
+        self.cache.update(self.tables)
+        return [
+            # A new container gets no traffic until it reaches every service.
+            one._replace(difference=Difference.OTHER)
+            if one.difference is Difference.FIRST_BACKENDS and one.path not in self.ready
+            else one
+            for one in self.cache.compare(self.sandboxes, self.programmed)
+        ]
 
 
 # ---- actions
@@ -174,12 +184,12 @@ def plan(state: NetworkState) -> tuple[Action, ...]:
 
 def ready_sandboxes(state: NetworkState) -> frozenset[str]:
     """Return the paths of the sandboxes that are programmed sufficiently for their containers."""
-    return frozenset(path for path, _, difference in state.comparisons if difference is not Difference.OTHER)
+    return frozenset({one.path for one in state.comparisons if one.difference is not Difference.OTHER})
 
 
 def lacks_first_backends(state: NetworkState) -> bool:
     """Return whether some sandbox needs an update that `defer_first_backends` postpones."""
-    return any(difference is Difference.FIRST_BACKENDS for _, _, difference in state.comparisons)
+    return Difference.FIRST_BACKENDS in [one.difference for one in state.comparisons]
 
 
 # ---------------------------------------------------------------- diffing
@@ -191,49 +201,34 @@ def _diff_forwarding(
     """Return the entries to add, to remove first because they are replaced, and to remove afterwards."""
     desired = {neighbour.mac: neighbour for neighbour in neighbours(table, node_id)}
     current = observed.neighbours if observed is not None else {}
-    add = tuple(one for mac, one in sorted(desired.items()) if current.get(mac) != one)
+    if desired == current:
+        return (), (), ()
+    add = tuple(sorted([one for mac, one in desired.items() if current.get(mac) != one]))
     new_addresses = {address for item in add for address in item.addresses}
     # The kernel has one entry per address. Remove the old owner of a reassigned address first, or its removal
     # would delete the new entry.
-    conflicting = {
-        mac
-        for mac, one in current.items()
-        if mac not in desired and not new_addresses.isdisjoint(one.addresses)
-    }
-    replaced = tuple(current[item.mac] for item in add if item.mac in current)
-    replaced += tuple(current[mac] for mac in sorted(conflicting))
+    stale = [current[mac] for mac in sorted(current.keys() - desired.keys())]
+    conflicting = [one for one in stale if not new_addresses.isdisjoint(one.addresses)]
+    replaced = [current[item.mac] for item in add if item.mac in current]
     return (
         add,
-        replaced,
-        tuple(current[mac] for mac in sorted(current) if mac not in desired and mac not in conflicting),
+        (*replaced, *conflicting),
+        tuple(one for one in stale if new_addresses.isdisjoint(one.addresses)),
     )
-
-
-def _compare_sandboxes(state: NetworkState) -> Iterable[tuple[str, SandboxTable, Difference]]:
-    desired = SandboxTables(state.tables)
-    for task_id, path in sorted(state.sandboxes.items()):
-        table = desired.table(task_id)
-        if table is None:
-            continue
-        difference = desired.difference(state.programmed.get(path), table)
-        if difference is Difference.FIRST_BACKENDS and path not in state.ready:
-            difference = Difference.OTHER  # a new container gets no traffic until it reaches every service
-        yield path, table, difference
 
 
 def _balancer_actions(state: NetworkState) -> tuple[list[Action], list[Action]]:
     """Return the urgent load balancer updates, and those that only add backends to reachable services."""
     urgent: list[Action] = []
     later: list[Action] = []
-    for path, table, difference in state.comparisons:
-        action = ProgramBalancer(path, table, state.programmed.get(path))
+    for path, programmed, table, difference in state.comparisons:
         match difference:
             case Difference.OTHER:
-                urgent.append(action)
+                urgent.append(ProgramBalancer(path, table, programmed))
             case Difference.FIRST_BACKENDS if not state.defer_first_backends:
-                urgent.append(action)
-            case Difference.MORE_BACKENDS if not state.defer_additions and table != action.previous:
-                later.append(action)
+                urgent.append(ProgramBalancer(path, table, programmed))
+            case Difference.MORE_BACKENDS if not state.defer_additions:
+                later.append(ProgramBalancer(path, table, programmed))
     return urgent, later
 
 

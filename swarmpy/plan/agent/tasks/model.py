@@ -158,6 +158,8 @@ class WorkerState(msgspec.Struct, frozen=True):
     """The paths of this node's API socket."""
     served_volumes: frozenset[str] = frozenset()
     """The replicated volumes whose primary copy is mounted on this node."""
+    settled: Mapping[str, str] = msgspec.field(default_factory=dict)
+    """By the ID of their container, the tasks that are known to need no action."""
 
 
 # ---- actions; `key` is the task ID, or the container ID if no task is known

@@ -123,10 +123,11 @@ def plan(now: int, node_state: WorkerState) -> tuple[Action, ...]:
     """
     by_task: dict[str, list[Container]] = {}
     for container in node_state.containers:
-        by_task.setdefault(container.task_id, []).append(container)
+        if container.id not in node_state.settled:
+            by_task.setdefault(container.task_id, []).append(container)
     actions: list[Action] = []
     blockers = definitions.blockers(node_state)
-    for key in sorted(node_state.tasks):
+    for key in sorted(node_state.tasks.keys() - node_state.settled.values()):
         local = node_state.tasks[key]
         containers = sorted(by_task.pop(key, ()), key=_preference)
         if key in node_state.in_flight:

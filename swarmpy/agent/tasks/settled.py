@@ -1,0 +1,57 @@
+"""Remembers the tasks that need nothing, so that a pass of the worker plans only the others.
+
+A task that has started is planned from its record and its container alone. The monitors add to a container
+only while a plan awaits something, and such a task is not settled.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.plan.agent.tasks.model import Action, Container, LocalTask, WorkerState
+
+MAX_AGE = 10.0
+"""Seconds after which every task is planned again."""
+
+
+class SettledTasks:
+    """Forgetting a task must never change a plan, only its cost."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, tuple[str, LocalTask, Container]] = {}
+        """By container ID: the task's ID and record, and the container as it was listed."""
+        self._conditions: object = None
+        self._expires_at = 0.0
+
+    def unchanged(
+        self, now: float, tasks: Mapping[str, LocalTask], listed: Iterable[Container], conditions: object
+    ) -> dict[str, str]:
+        """Return `WorkerState.settled`. `conditions` is what else the plan of a started task reads."""
+        if now >= self._expires_at or conditions != self._conditions:
+            self._expires_at = now + MAX_AGE
+            self._conditions = conditions
+            self._known = {}
+        containers = {container.id: container for container in listed}
+        self._known = {
+            container_id: (key, local, container)
+            for container_id, (key, local, container) in self._known.items()
+            if tasks.get(key) is local and containers.get(container_id) == container
+        }
+        return {container_id: key for container_id, (key, _, _) in self._known.items()}
+
+    def record(self, state: WorkerState, listed: Sequence[Container], actions: Iterable[Action]) -> None:
+        """Add the tasks that have one container, and for which the plan of `state` has no action."""
+        skipped = {*state.in_flight, *state.settled.values(), *(action.key for action in actions)}
+        planned: dict[str, list[Container]] = {}
+        for container in listed:
+            if container.id not in state.settled:
+                planned.setdefault(container.task_id, []).append(container)
+        for key, (container, *surplus) in planned.items():
+            if not surplus and key in state.tasks and key not in skipped and _has_started(state.tasks[key]):
+                self._known[container.id] = key, state.tasks[key], container
+
+
+def _has_started(local: LocalTask) -> bool:
+    """Return whether the task is past its start, which includes the watch for an early exit."""
+    if local.status.state is TaskState.RUNNING:
+        return local.status.stays_up or not local.assigned.may_complete
+    return local.status.state > TaskState.RUNNING
