@@ -1,6 +1,6 @@
 """The desired configuration of a node's HTTP proxy."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from swarmpy.model.labels.routes import Route, Settings
@@ -74,6 +74,19 @@ class Backend:
         if self.canary is None or not self.canary.servers:
             return NO_REQUESTS
         return self.canary.percent if self.servers or not self.canary.percent else ALL_REQUESTS
+
+
+def changed_backends(old: Iterable[Backend], new: Iterable[Backend]) -> tuple[list[Backend], list[Backend]]:
+    """Return the backends that only `old` has, and those that only `new` has. A changed one is in both."""
+    gone = {one.name: one for one in old}
+    added = []
+    for backend in new:
+        known = gone.get(backend.name)
+        if known is backend or known == backend:
+            del gone[backend.name]
+        else:
+            added.append(backend)
+    return list(gone.values()), added
 
 
 @dataclass(frozen=True, slots=True)

@@ -1565,7 +1565,7 @@ def proxy_configurations(case: tuple[str, str, str]) -> None:
 
     def shape(route: routes.Route) -> str:
         config = ProxyConfig(routes.Settings(), (Backend("web:1", "web", route, (), CanaryServers(1, 5)),))
-        files = proxy_files.render(config, "/d", {"*": "/d/default.pem"}, "", ipv6=True).files
+        files = proxy_files.Renderer("/d").render(config, {"*": "/d/default.pem"}, "", ipv6=True).files
         rendered = (text for text in files.values() if text != proxy_files.versions.SCRIPT)
         return re.sub(r"[^\s'\"#\\]", "", "".join(rendered))
 

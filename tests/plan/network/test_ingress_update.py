@@ -1,4 +1,4 @@
-"""The ingress table that is updated for the changed services equals the one that is built whole."""
+"""What the leader and the nodes update for the changed services equals what they would build whole."""
 
 import json
 import random
@@ -7,11 +7,16 @@ from contextlib import suppress
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.routes.adapter.proxy.config import Renderer
+from swarmpy.features.routes.plan.proxy import proxy_config
+from swarmpy.manager.dispatcher.session import Session, _duties_of, _significant_fields
 from swarmpy.manager.dispatcher.table_cache import TableCache
 from swarmpy.model.errors import ClusterError
+from swarmpy.model.labels.dependencies import LABEL as DEPENDS_LABEL
 from swarmpy.model.labels.routes import LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.network.tables import apply_delta
+from swarmpy.plan.agent.network.local_tables import Difference, SandboxTables
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.network import tables
 from swarmpy.state.changes import Put
@@ -20,6 +25,38 @@ from tests.plan.harness import make_node, spec
 
 NAMES = "abcde"
 ROUTES = ("", "{}.test,port=80", "{}.test", "{}.test,port=81,eject=false,hsts=1h", "a.test,port=80,after=a")
+
+
+class Node:
+    """Keeps a node's caches, and compares their results with those of new ones."""
+
+    def __init__(self, node_id):
+        self.id, self.session = node_id, Session(node_id, None, 0)
+        self.sandboxes, self.programmed = SandboxTables(), {}
+        self.backends, self.renderer = {}, Renderer("/d")
+
+    def check_assignments(self, state):
+        def significant(session):
+            return {
+                key: (*_significant_fields(one), *_duties_of(one))
+                for key, one in session.desired_assignments(state).items()
+            }
+
+        assert significant(self.session) == significant(Session(self.id, None, 0))
+
+    def check_sandboxes(self, table):
+        paths = {one.id: f"/ns/{one.id}" for one in table.endpoints if one.node_id == self.id}
+        self.sandboxes.update({table.id: table})
+        compared = self.sandboxes.compare(paths, self.programmed)
+        assert compared == SandboxTables({table.id: table}).compare(paths, self.programmed)
+        behind = [one for one in compared if one.difference is not Difference.NONE]
+        self.programmed |= {one.path: one.table for one in behind[:2]}
+
+    def check_proxy(self, table):
+        config = proxy_config(table, None, self.id, cache=self.backends)
+        assert config == proxy_config(table, None, self.id)
+        arguments = config, {"*": "/d/default.pem"}, ""
+        assert self.renderer.render(*arguments, ipv6=True) == Renderer("/d").render(*arguments, ipv6=True)
 
 
 class Watched(Cluster):
@@ -32,10 +69,16 @@ class Watched(Cluster):
         super().put(*changes)
         if self.cache is None or not changes:
             return
+        self.node.check_assignments(self.state)
+        assert self.cache.networks_of(self.node.id) == sorted(tables.node_networks(self.state, self.node.id))
         table = self.cache.get(self.ingress)
         assert table == self.table()
         if table is not self.held:
-            assert apply_delta(self.held, self.cache.delta(self.held, table)) == table
+            received = apply_delta(self.held, self.cache.delta(self.held, table))
+            assert received == table
+            self.node.check_sandboxes(received)
+            if table.routing:
+                self.node.check_proxy(received)
             self.held = table
             self.updates += 1
 
@@ -50,7 +93,7 @@ def change_a_service(cluster, rng):
         cluster.remove(name)
     else:
         labels = {key: value for key, value in old.view.labels.items() if key == LABEL}
-        labels |= rng.choice(({}, {}, {"io.swarmpy.canary": "25%"}))
+        labels |= rng.choice(({}, {}, {"io.swarmpy.canary": "25%"}, {DEPENDS_LABEL: rng.choice(NAMES)}))
         raw = json.loads(spec(name, rng.choice((1, 2, 3)), image=f"app:{rng.randrange(3)}", Labels=labels))
         cluster.update(name, json.dumps(raw | {"EndpointSpec": json.loads(old.spec).get("EndpointSpec")}))
 
@@ -78,6 +121,7 @@ def test_it_equals_the_whole_table_after_every_change(seed, monkeypatch):
     rng, built, build = random.Random(seed), [], tables.build_table
     cluster = Watched(*(make_node(name, feature_level=FEATURE_LEVEL) for name in "xyz"))
     cluster.put(Put(replace(cluster.state.cluster, feature_level=FEATURE_LEVEL)))
+    cluster.node = Node("node-x")
     cluster.cache = TableCache(lambda: cluster.state)
     cluster.table = lambda: build(cluster.state, cluster.state.networks[cluster.ingress])
     monkeypatch.setattr(tables, "build_table", lambda *arguments: built.append(1) or build(*arguments))

@@ -18,7 +18,7 @@ from swarmpy.features.routes.plan.overload import LoadLog
 from swarmpy.features.routes.port.proxy import Proxy, ProxyError
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.route_probes import NO_ANSWER, Answer
-from swarmpy.model.routes import CANARY_SUFFIX, Backend, ProxyConfig, Server
+from swarmpy.model.routes import CANARY_SUFFIX, Backend, ProxyConfig, Server, changed_backends
 from swarmpy.model.streams.access_log import Selector
 from swarmpy.model.streams.route_health import (
     TURNED_AWAY,
@@ -81,20 +81,27 @@ class HealthMonitor:
         return replace(backend, servers=kept(backend.name), canary=canary)
 
     def _follow(self, backends: tuple[Backend, ...]) -> None:
+        gone, added = changed_backends(self._backends, backends)
         self._backends = backends
-        proxied = [one for one in backends if one.route.needs_tasks]
-        self._logs = {one.route.address: self._logs.get(one.route.address) or RouteLog() for one in proxied}
-        self._loads = {key: self._loads.get(key) or LoadLog(self._clock()) for key in self._logs}
-        known = self._detectors
-        self._detectors = {}
-        for backend in (one for one in proxied if one.route.eject):
+        if _addresses(gone) != _addresses(added):
+            self._logs = {key: self._logs.get(key) or RouteLog() for key in _addresses(backends)}
+            self._loads = {key: self._loads.get(key) or LoadLog(self._clock()) for key in self._logs}
+        changed = {}
+        for backend in (one for one in added if one.route.needs_tasks and one.route.eject):
             for pool, servers in backend.pools.items():
-                detector = self._detectors[pool] = known.get(pool) or OutlierDetector(backend.route, servers)
+                detector = changed[pool] = self._detectors.get(pool) or OutlierDetector(
+                    backend.route, servers
+                )
                 detector.route = backend.route
                 detector.servers = servers
-        tasks = {server.task_id for one in self._detectors.values() for server in one.servers}
-        self._avoided = {key: count for key, count in self._avoided.items() if key in tasks}
-        self._publish()
+        for pool in {pool for one in gone for pool in one.pools} - changed.keys():
+            self._detectors.pop(pool, None)
+        self._detectors |= changed
+        if self._avoided:
+            tasks = {server.task_id for one in self._detectors.values() for server in one.servers}
+            self._avoided = {key: count for key, count in self._avoided.items() if key in tasks}
+        if self.has_findings or any(one.ejected(self._clock()) for one in changed.values()):
+            self._publish()
 
     def _verdicts(self) -> dict[tuple[str, str], EjectedTask]:
         now = self._clock()
@@ -213,6 +220,10 @@ class HealthMonitor:
                 load = self._loads[route.address].report(own, totals.get(backend.service, Versions()).stable)
                 found[route.address] = msgspec.structs.replace(routes[route.address], load=load)
         return found
+
+
+def _addresses(backends: Sequence[Backend]) -> list[str]:
+    return [one.route.address for one in backends if one.route.needs_tasks]
 
 
 async def _ask_all(proxy: Proxy, route: Route, servers: Sequence[Server]) -> dict[Server, Answer]:

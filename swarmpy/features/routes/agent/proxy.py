@@ -6,7 +6,7 @@ acknowledgements pass through it, because a task may be stopped only when the pr
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Set
 from contextlib import suppress
 from functools import cached_property
 
@@ -31,7 +31,7 @@ from swarmpy.streams.calls import Handler, answer, handle
 from swarmpy.streams.timers import coalesced
 lazy from swarmpy.features.routes.agent.health import HealthMonitor
 lazy from swarmpy.features.routes.agent.partition import PartitionDetector
-lazy from swarmpy.features.routes.plan.proxy import proxy_config
+lazy from swarmpy.features.routes.plan.proxy import BackendCache, proxy_config
 lazy from swarmpy.model.routes import Certificates, ProxyConfig
 
 logger = logging.getLogger(__name__)
@@ -64,6 +64,7 @@ class RouteProxy(AgentPart):
         self._cache = CertificateCache()
         self._certificates: Certificates | None = None
         self._planned: tuple[NetworkTable, frozenset[str], ProxyConfig] | None = None
+        self._backends: BackendCache = {}
         self._settled: tuple[float, ProxyConfig] | None = None
         self._counted: Mapping[str, traffic.Versions] = {}
         self._history = TaskHistory()
@@ -140,8 +141,10 @@ class RouteProxy(AgentPart):
             started = clock()
             waiters = self._waiters
             self._waiters = []
-            if self.proxy is not None and not (is_check and self._is_settled(self.proxy, started)):
+            if self.proxy is not None and (waiters or not self._is_settled(self.proxy, started)):
                 await self._reconcile(self.proxy)
+            elif self.proxy is not None and self._seq:  # the kernel has caught up with the proxy
+                self._on_applied(self._seq, ())
             for waiter in waiters:
                 waiter.set()
             # A pass with changes takes longer, and is followed by draining. Without a leader, a partition
@@ -160,7 +163,7 @@ class RouteProxy(AgentPart):
     def _is_settled(self, proxy: Proxy, now: float) -> bool:
         """Return whether a recent pass has applied the present configuration and left nothing to follow."""
         table = self._table()
-        if table is None or self._settled is None or now - self._settled[0] >= QUERY_INTERVAL:
+        if table is None or self._gaps or self._settled is None or now - self._settled[0] >= QUERY_INTERVAL:
             return False
         return self._config(table) is self._settled[1] and proxy.is_running()
 
@@ -213,7 +216,8 @@ class RouteProxy(AgentPart):
     def _config(self, table: NetworkTable) -> ProxyConfig:
         lost = self._network.lost_peers
         if self._planned is None or self._planned[0] is not table or self._planned[1] != lost:
-            self._planned = table, lost, proxy_config(table, self._certificates, self._agent.node_id, lost)
+            config = proxy_config(table, self._certificates, self._agent.node_id, lost, self._backends)
+            self._planned = table, lost, config
         return self._health.restrict(self._partition.restrict(self._planned[2]))
 
     async def monitor(self) -> None:
@@ -252,10 +256,12 @@ class RouteProxy(AgentPart):
             raise Unavailable(str(error)) from None
         return dict(self._counted)
 
-    async def _count_tasks(self, proxy: Proxy) -> Mapping[str, traffic.TaskTraffic] | None:
+    async def _count_tasks(
+        self, proxy: Proxy, task_ids: Set[str] | None = None
+    ) -> Mapping[str, traffic.TaskTraffic] | None:
         with suppress(TimeoutError, ProxyError):
             async with asyncio.timeout(COUNT_TIMEOUT):
-                return await proxy.task_counters()
+                return await proxy.task_counters(task_ids)
         return None
 
     async def totals(self) -> Mapping[str, traffic.Versions]:
@@ -294,7 +300,7 @@ class RouteProxy(AgentPart):
     async def _serve_totals(self, query: traffic.Query) -> traffic.Totals:
         wanted = query.tasks
         services = await self._count() if query.services else {}
-        counted = await self._count_tasks(self.proxy) if wanted and self.proxy else {}
+        counted = await self._count_tasks(self.proxy, set(wanted)) if wanted and self.proxy else {}
         if counted is None:
             raise Unavailable("its proxy did not report on its tasks")
         tasks = {

@@ -3,11 +3,13 @@
 import hashlib
 from collections.abc import Iterable, Iterator, Set
 from dataclasses import replace
-from functools import lru_cache
 
 from swarmpy.model.labels.routes import LABEL, Route, Settings, routes_of
 from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry
 from swarmpy.model.routes import Backend, CanaryServers, Certificates, ProxyConfig, Server
+
+type BackendCache = dict[tuple[ServiceEntry, tuple[Endpoint, ...], frozenset[str]], tuple[Backend, ...]]
+"""The last table's backends, by what they depend on. Most outlast it, and identical ones compare quickly."""
 
 
 def proxy_config(
@@ -15,6 +17,7 @@ def proxy_config(
     certificates: Certificates | None,
     node_id: str = "",
     lost_peers: frozenset[str] = frozenset(),
+    cache: BackendCache | None = None,
 ) -> ProxyConfig:
     """Return a node's configuration for a table that has `routing`. `lost_peers` are underlay addresses.
 
@@ -24,16 +27,20 @@ def proxy_config(
     endpoints: dict[str, list[Endpoint]] = {}
     for endpoint in table.endpoints:
         endpoints.setdefault(endpoint.service_id, []).append(endpoint)
+    cache = {} if cache is None else cache
+    known = cache.copy()
+    cache.clear()
     backends: list[Backend] = []
     for service in table.services:
-        backends += _backends(service, tuple(endpoints.get(service.id, ())), lost_peers)
+        inputs = service, tuple(endpoints.get(service.id, ())), lost_peers
+        found = cache[inputs] = known.get(inputs) or _backends(*inputs)
+        backends += found
     settings = Settings(*(getattr(table.routing, field) for field in Settings._fields))
-    lost = frozenset(one.addresses[0] for one in table.endpoints if one.vtep in lost_peers and one.addresses)
+    lost = {one.addresses[0] for one in table.endpoints if one.vtep in lost_peers and one.addresses}
     draining = node_id in table.routing.draining
-    return ProxyConfig(settings, tuple(backends), certificates, draining, lost)
+    return ProxyConfig(settings, tuple(backends), certificates, draining, frozenset(lost))
 
 
-@lru_cache(maxsize=1024)  # most services outlast a table, and identical backends compare quickly
 def _backends(
     service: ServiceEntry, endpoints: tuple[Endpoint, ...], lost_peers: frozenset[str]
 ) -> tuple[Backend, ...]:

@@ -1,6 +1,6 @@
 """Interface to the node's HTTP proxy, a process in the ingress namespace that outlives the daemon."""
 
-from collections.abc import AsyncGenerator, Collection, Mapping
+from collections.abc import AsyncGenerator, Collection, Mapping, Set
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
@@ -61,10 +61,11 @@ class Proxy(Protocol):
     async def counters(self) -> Mapping[str, Versions]:
         """Return the totals by service name. They only grow, until the service has no route or `stop`."""
 
-    async def task_counters(self) -> Mapping[str, TaskTraffic]:
-        """Return `total` and `waiting` by task ID. A total only grows, and only while its task is a server.
+    async def task_counters(self, task_ids: Set[str] | None = None) -> Mapping[str, TaskTraffic]:
+        """Return `total` and `waiting` of these tasks (None for all), by ID.
 
-        It is kept for a while after that. Responses that the proxy makes without a task count for none.
+        A total only grows, and only while its task is a server. It is kept for a while after that. Responses
+        that the proxy makes without a task count for none.
         """
 
     async def pool_counters(self) -> Mapping[str, PoolTraffic]:

@@ -3,7 +3,7 @@
 import asyncio
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import AsyncGenerator, Callable, Collection, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Set
 from dataclasses import replace
 
 from swarmpy.features.routes.port.proxy import ProxyError
@@ -110,7 +110,7 @@ class SimProxy:
         """See `Proxy.counters`."""
         return {one.service: self._totals.get(one.service, Versions()) for one in self._backends()}
 
-    async def task_counters(self) -> Mapping[str, TaskTraffic]:
+    async def task_counters(self, task_ids: Set[str] | None = None) -> Mapping[str, TaskTraffic]:
         """See `Proxy.task_counters`."""
         before = int((asyncio.get_running_loop().time() - 1) * 1e9)
         servers = self._servers()
@@ -118,6 +118,7 @@ class SimProxy:
         return {
             key: TaskTraffic(self._task_totals.get(key, Outcomes()), waiting[key])
             for key in sorted(servers | self._task_totals.keys())
+            if task_ids is None or key in task_ids
         }
 
     async def pool_counters(self) -> Mapping[str, PoolTraffic]:

@@ -5,10 +5,12 @@ backend (backends.py), and during a canary release a second one.
 """
 
 import hashlib
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib import resources
 from ipaddress import ip_address
+from typing import NamedTuple
 
 from swarmpy.features.routes.adapter.proxy import access_log, lent_slots, versions
 from swarmpy.features.routes.adapter.proxy import backends as route_backends
@@ -32,7 +34,14 @@ from swarmpy.model.labels.routes import (
     MAX_IDLE_TIMEOUT,
     Settings,
 )
-from swarmpy.model.routes import ALL_REQUESTS, CANARY_SUFFIX, Backend, ProxyConfig
+from swarmpy.model.routes import (
+    ALL_REQUESTS,
+    CANARY_SUFFIX,
+    Backend,
+    CanaryServers,
+    ProxyConfig,
+    changed_backends,
+)
 from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS
 
 MAIN_FILE, SHARES_FILE, WORKER_SOCKET = "haproxy.cfg", "shares.map", "run/worker.sock"
@@ -61,6 +70,7 @@ MAX_HEADERS = 256
 _SEPARATORS = 4 * MAX_HEADERS + 2
 """Bytes of the headers' colons, spaces and line ends, at most. `req.len` does not count them."""
 _SCRIPT = resources.files(__package__).joinpath(SCRIPT_FILE).read_text()
+_SERVER_LINE = re.compile(r"\n server .*")
 _IS_HOST = "-m reg '^[][A-Za-z0-9._:-]+$'"
 _RESUME_STATE = " unique-id-format %b/%[var(txn.start)]/{hops}/%[var(txn.last,0)]/%[var(sess.peer)]"
 """What RESUME and HANDOVER send in the PROXY protocol header. HAProxy allows 128 bytes."""
@@ -86,34 +96,94 @@ _HANDSHAKE_HEADERS = (
 class Rendered:
     """The files by name. `generation` changes with whatever needs a reload."""
 
-    files: Mapping[str, str]
+    files: dict[str, str]
     generation: str
     pages: Mapping[str, bytes]
+
+
+class _Inputs(NamedTuple):
+    """Everything that needs a reload when it changes. `config` is without its servers."""
+
+    config: ProxyConfig
+    default_certificate: str
+    thumbprint: str
+    ipv6: bool
+    uploads: int
 
 
 def _words(texts: Iterable[str]) -> str:
     return " ".join(map(word, texts))
 
 
-def render(
-    config: ProxyConfig,
-    directory: str,
-    certificates: Mapping[str, str],
-    thumbprint: str,
-    *,
-    ipv6: bool,
-    epoch: float = 0.0,
-    memory: int = 1 << 30,
-) -> Rendered:
-    """Render the files for `directory`. `certificates` has each host's file, named for its content, and
-    under ANY_HOST the one for all other names. See `holds` for `epoch`. `memory` is the node's, in bytes.
+class Renderer:
+    """Renders the files for `directory`. A change of servers renders only their backends again.
+
+    A new instance must always give the same result.
     """
+
+    def __init__(self, directory: str) -> None:
+        self._directory = directory
+        self._backends: tuple[Backend, ...] = ()
+        self._shapes: dict[str, Backend] = {}
+        self._sections: dict[str, str] = {}
+        """These two are by backend name."""
+        self._frame: tuple[_Inputs, Rendered] | None = None
+        """The files without the backends' sections and without what else changes at run time."""
+
+    def render(
+        self,
+        config: ProxyConfig,
+        certificates: Mapping[str, str],
+        thumbprint: str,
+        *,
+        ipv6: bool,
+        epoch: float = 0.0,
+        memory: int = 1 << 30,
+    ) -> Rendered:
+        """`certificates` has each host's file, named for its content, and under ANY_HOST the one for all
+        other names. See `holds` for `epoch`. `memory` is the node's, in bytes.
+        """
+        uploads = max_uploads(memory, config.settings)
+        _, changed = changed_backends(self._backends, config.backends)
+        shapes = self._shapes | {one.name: _without_servers(one) for one in changed}
+        shapes = {one.name: shapes[one.name] for one in config.backends}
+        shape = replace(config, backends=tuple(shapes.values()), certificates=None, lost=frozenset())
+        inputs = _Inputs(shape, certificates[ANY_HOST], thumbprint, ipv6, uploads)
+        if self._frame is not None and self._frame[0] == inputs:
+            frame = self._frame[1]
+            sections = self._sections | self._render_sections(changed, inputs)
+        else:
+            sections = self._render_sections(config.backends, inputs)
+            frame = _render_frame(inputs, self._directory, sections.values())
+        self._backends = config.backends
+        self._shapes = shapes
+        self._sections = sections
+        self._frame = inputs, frame
+        files = frame.files | _runtime_maps(config, epoch)
+        named = sorted(item for item in certificates.items() if item[0] != ANY_HOST)
+        files[CERTIFICATES_FILE] += "".join(f"{word(path)} {word(host)}\n" for host, path in named)
+        files[MAIN_FILE] = "\n".join([files.pop(MAIN_FILE), *sections.values(), ""])
+        return replace(frame, files=files)
+
+    def _render_sections(self, backends: Iterable[Backend], inputs: _Inputs) -> dict[str, str]:
+        arguments = inputs.config.settings, self._directory, inputs.uploads
+        return {one.name: "\n".join(route_backends.render(one, *arguments)) for one in backends}
+
+
+def _without_servers(backend: Backend) -> Backend:
+    """Return the backend without what the runtime API changes."""
+    canary = backend.canary and CanaryServers(backend.canary.version, 0)
+    return replace(backend, servers=(), canary=canary, versions=(), standby=(), held_until=0.0)
+
+
+def _render_frame(inputs: _Inputs, directory: str, sections: Iterable[str]) -> Rendered:
+    """Render what takes a reload. The backends' `sections` count only for the generation."""
+    config, default_certificate, thumbprint, ipv6, uploads = inputs
     routes = [backend.route for backend in config.backends]
     canaries = [backend for backend in config.backends if backend.canary]
-    uploads = max_uploads(memory, config.settings)
     pages = _pages(config.backends)
     largest = max([config.settings.max_header_size, *map(len, pages.values())])
-    files = _static_files(config, directory, certificates[ANY_HOST])
+    files = _static_files(config, directory, default_certificate)
     lines = [
         *_globals(word(directory), largest + HEADER_ROOM, uploads),
         *_defaults(max((one.idle_timeout for one in routes), default=DEFAULT_IDLE_TIMEOUT)),
@@ -139,14 +209,9 @@ def render(
         f"backend {NO_ROUTE}",
         page(404, "Not found", "No service has a route for this address."),
     ]
-    for backend in config.backends:
-        lines += route_backends.render(backend, config.settings, directory, uploads)
-    structure = [*files.values(), *(line for line in lines if not line.startswith(" server "))]
+    structure = [*files.values(), _SERVER_LINE.sub("", "\n".join([*lines, *sections]))]
     generation = hashlib.sha256("\n".join(structure).encode()).hexdigest()[:16]
-    named = sorted((host, path) for host, path in certificates.items() if host != ANY_HOST)
-    files[CERTIFICATES_FILE] += "".join(f"{word(path)} {word(host)}\n" for host, path in named)
-    files.update(_runtime_maps(config, epoch))
-    files[MAIN_FILE] = "\n".join(["global", f" description {generation}", *lines, ""])
+    files[MAIN_FILE] = "\n".join(["global", f" description {generation}", *lines])
     return Rendered(files, generation, pages)
 
 
@@ -197,7 +262,7 @@ def shares(config: ProxyConfig) -> dict[str, int]:
 
 def holds(config: ProxyConfig, epoch: float) -> dict[str, str]:
     """Return the entries of HOLDS_FILE. `epoch` is the Unix time at which the event loop's clock was 0."""
-    held = (backend for backend in config.backends if backend.held_until)
+    held = [backend for backend in config.backends if backend.held_until]
     return {word(pool): f"{(epoch + one.held_until) * 1000:.0f}" for one in held for pool in one.pools}
 
 

@@ -3,7 +3,7 @@
 The totals therefore never fall while the directory exists, whether HAProxy or the daemon is restarted.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from contextlib import suppress
 from pathlib import Path
 
@@ -83,10 +83,19 @@ class RequestTotals:
                 services[name] += Versions(abandoned=left)
         self._store(replace(stored, services=services, worker=worker, backends=backends, gave_up=gave_up))
 
-    def record_servers(self, readings: Sequence[ServerReading]) -> None:
-        """Add a reading of all servers. What happens to a removed task's last requests is not its doing."""
+    def record_servers(self, readings: Sequence[ServerReading], pools: Set[str] | None = None) -> None:
+        """Add a reading of the servers of `pools` (None for all).
+
+        What happens to a removed task's last requests is not its doing.
+        """
         tasks = dict(self._stored.tasks)
         servers: dict[str, Outcomes] = {}
+        awaited: dict[str, ServerReading] = {}
+        if pools is not None:
+            servers = {
+                key: one for key, one in self._stored.servers.items() if key.split("/")[1] not in pools
+            }
+            awaited = {key: one for key, one in self._awaited.items() if one.pool not in pools}
         for reading in readings:
             earlier = self._stored.servers.get(reading.key, Outcomes())
             if reading.answered < earlier.requests - earlier.unanswered:  # it was deleted and added again
@@ -95,10 +104,11 @@ class RequestTotals:
             servers[reading.key] = Outcomes(reading.answered + unanswered, reading.errors, unanswered)
             added = servers[reading.key].since(earlier) if reading.enabled else Outcomes()
             tasks[reading.task_id] = tasks.pop(reading.task_id, Outcomes()) + added
-        kept = dict(list(tasks.items())[-len(servers) - KEPT_TASKS :])
+        if pools is None:  # only then do all present tasks come last
+            tasks = dict(list(tasks.items())[-len(servers) - KEPT_TASKS :])
         services = self._with_abandoned(readings)
-        self._awaited = {reading.key: reading for reading in readings if reading.waiting}
-        self._store(replace(self._stored, services=services, tasks=kept, servers=servers))
+        self._awaited = awaited | {reading.key: reading for reading in readings if reading.waiting}
+        self._store(replace(self._stored, services=services, tasks=tasks, servers=servers))
 
     def _with_abandoned(self, readings: Sequence[ServerReading]) -> dict[str, Versions]:
         """Return the services' totals, plus the requests that were waiting and whose clients have left."""

@@ -8,17 +8,15 @@ program again, which is how an update of HAProxy or of its libraries takes effec
 
 import asyncio
 import logging
-import os
 import time
 from collections import Counter, deque
-from collections.abc import AsyncGenerator, Callable, Collection, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping, Set
 from contextlib import aclosing, suppress
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from swarmpy.adapters.linux import http_probe
-from swarmpy.adapters.linux.meminfo import read_memory
 from swarmpy.features.routes.adapter.proxy import (
     access_log,
     backends,
@@ -41,11 +39,12 @@ from swarmpy.features.routes.adapter.proxy.servers import (
     read_servers,
 )
 from swarmpy.features.routes.adapter.proxy.sessions import Sessions
-from swarmpy.features.routes.adapter.proxy.syntax import PAGE_PREFIX, word
+from swarmpy.features.routes.adapter.proxy.syntax import word
+from swarmpy.features.routes.adapter.proxy.writer import ConfigWriter, Written
 from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.host.processes import replaced_files
 from swarmpy.model.route_probes import Answer, Probe
-from swarmpy.model.routes import NO_REQUESTS, Backend, ProxyConfig, Server
+from swarmpy.model.routes import CANARY_SUFFIX, NO_REQUESTS, Backend, ProxyConfig, Server, changed_backends
 from swarmpy.model.streams.access_log import AccessEntry
 from swarmpy.model.streams.traffic import PoolTraffic, TaskTraffic, Versions
 
@@ -61,6 +60,8 @@ UPDATE_RETRY_INTERVAL = 60.0
 RETIREMENT_INTERVAL = 5.0
 KEPT_LOG_LINES = 2000
 """Lines of the access log that are carried over a reload."""
+MAX_LISTED_POOLS = 16
+"""Pools whose servers are listed one by one. For more, one listing of all servers is cheaper."""
 _SHOW_BACKENDS = "show stat -1 2 -1"
 _SHOW_LOG = f"show events {access_log.RING}"
 
@@ -72,8 +73,8 @@ class HAProxy:
         self._process = MasterProcess(directory)
         self._worker_socket = directory / files.WORKER_SOCKET
         self._lock = asyncio.Lock()
-        self._written: tuple[ProxyConfig, str, certificates.StoredCertificates] | None = None
-        """What the files hold, with its generation."""
+        self._writer = ConfigWriter(self._process)
+        self._written: Written | None = None
         self._synced: tuple[ProxyConfig, int] | None = None
         """The configuration whose servers the current worker has, and that worker's PID."""
         self._maps: dict[str, tuple[int, Mapping[str, str]]] = {}
@@ -106,9 +107,10 @@ class HAProxy:
             running = self._process.runs_in(namespace)
             if not running or self._written is None:
                 await _in_thread(self._process.prepare)
-            if not running or self._written is None or self._written[0] != config:
+                self._writer.forget()
+            if not running or self._written is None or self._written.config != config:
                 self._epoch = time.time() - asyncio.get_running_loop().time()
-                self._written = await _in_thread(lambda: self._write(config))
+                self._written = await _in_thread(lambda: self._writer.write(config, self._epoch))
             _, generation, stored = self._written
             worker = await self._identify_unless_hung() if running else None
             if worker is None:
@@ -122,11 +124,11 @@ class HAProxy:
                     self._certified = (stored.paths, (await self._identify())[0])
             except ProxyError:
                 with suppress(ProxyError):  # a refused configuration must not keep stopped tasks in use
-                    await self._sync_servers(config)
+                    await self._sync_servers(config, pid)
                 raise
             await self._follow_updates(generation)
             if self._synced != (config, pid) or any(self._retired.values()):
-                await self._sync_servers(config)
+                await self._sync_servers(config, pid)
             if just_lost := config.lost - self._lost:
                 await _in_thread(lambda: abort_connections(namespace, just_lost))
             self._lost = config.lost
@@ -165,30 +167,6 @@ class HAProxy:
     async def probe(self, namespace: str, addresses: Collection[str], timeout: float) -> frozenset[str]:
         """See `Proxy.probe`."""
         return await asyncio.to_thread(reachability.probe, namespace, addresses, timeout)
-
-    def _write(self, config: ProxyConfig) -> tuple[ProxyConfig, str, certificates.StoredCertificates]:
-        process = self._process
-        stored = certificates.store(process, config.certificates) if config.certificates else None
-        stored = stored or certificates.load(process)
-        ipv6 = os.path.exists("/proc/net/if_inet6")
-        paths = certificates.with_placeholder(process, stored)
-        rendered = files.render(
-            config,
-            str(process.directory),
-            paths,
-            stored.thumbprint,
-            ipv6=ipv6,
-            epoch=self._epoch,
-            memory=read_memory().total,
-        )
-        for name, content in rendered.pages.items():
-            process.write(name, content)
-        for name, text in rendered.files.items():
-            process.write(name, text.encode())
-        for path in process.directory.glob(f"{PAGE_PREFIX}*"):
-            if path.name not in rendered.pages:
-                path.unlink()
-        return config, rendered.generation, stored
 
     # ------------------------------------------------------------ the process
 
@@ -269,7 +247,7 @@ class HAProxy:
         if self._lending is not None and self._lending[0] == worker:
             return
         self._stop_lending()
-        if self._written and lent_slots.unknown(self._written[0]):
+        if self._written and lent_slots.unknown(self._written.config):
             self._lending = worker, asyncio.create_task(self._report_lent_slots(worker), name="lent-slots")
 
     def _stop_lending(self) -> None:
@@ -285,7 +263,7 @@ class HAProxy:
                 sessions = []
                 for pid in set(await self._workers()) - {worker}:
                     sessions += await runtime.ask_worker(self._process.socket, pid, ["show sess"])
-                entries = lent_slots.entries(self._written[0], sessions, time.time())
+                entries = lent_slots.entries(self._written.config, sessions, time.time())
                 await self._set_map(worker, backends.LENT_FILE, entries)
                 if not entries:
                     return
@@ -336,23 +314,26 @@ class HAProxy:
 
     # ------------------------------------------------------------ servers
 
-    async def _sync_servers(self, config: ProxyConfig) -> None:
-        current, _ = await self._identify()
+    async def _sync_servers(self, config: ProxyConfig, worker: int) -> None:
+        """Update the servers. If `worker` has those of the last call, only the changed pools are read."""
+        synced = self._synced
         self._synced = None
-        wanted = {
-            (pool, backends.server_name(server)): (backend, server)
-            for backend in config.backends
-            for pool, servers in backend.pools_with_standby.items()
-            for server in servers
-        }
-        await self._set_map(current, backends.HOLDS_FILE, files.holds(config, self._epoch))
-        await self._set_map(current, backends.STICKY_FILE, files.sticky_servers(config))
-        retired = {current: await self._set_servers(current, wanted, config)}
+        pools = None
+        if synced is not None and synced[1] == worker:
+            gone, added = changed_backends(synced[0].backends, config.backends)
+            pools = {pool for backend in (*gone, *added) for pool in backend.pools}
+            pools.update(pool for pool, _ in self._retired.get(worker, ()))
+        else:
+            worker, _ = await self._identify()  # there may have been a reload
+        await self._set_map(worker, backends.HOLDS_FILE, files.holds(config, self._epoch))
+        await self._set_map(worker, backends.STICKY_FILE, files.sticky_servers(config))
+        retired = {worker: await self._set_servers(worker, config, _unless_many(pools))}
         for pid in await self._workers():
-            if pid != current:
-                retired[pid] = await self._busy_servers(pid) - wanted.keys()
+            if pid != worker:
+                busy = await self._busy_servers(pid)
+                retired[pid] = busy - _servers(config.backends, {pool for pool, _ in busy}).keys()
         await self._sessions.end_streams(config, retired)
-        self._synced = (config, current)
+        self._synced = (config, worker)
         self._retired = retired
 
     async def _set_map(self, pid: int, name: str, entries: Mapping[str, str]) -> None:
@@ -366,9 +347,9 @@ class HAProxy:
         self._maps[name] = pid, entries
 
     async def _set_servers(
-        self, pid: int, wanted: Mapping[runtime.ServerKey, tuple[Backend, Server]], config: ProxyConfig
+        self, pid: int, config: ProxyConfig, pools: Set[str] | None
     ) -> set[runtime.ServerKey]:
-        """Give the current worker these servers. Return those that it still has besides.
+        """Give the current worker the servers of `pools` (None for all). Return those that it has besides.
 
         Shares are set between additions and removals, so no request goes to a version without a server.
         Versions are set once their servers exist, and before those have a weight and can answer a page.
@@ -377,7 +358,11 @@ class HAProxy:
         async def run(*commands: str) -> list[str]:
             return await runtime.ask_worker(self._process.socket, pid, commands)
 
-        listing = await run("show servers state")
+        wanted = _servers(config.backends, pools)
+        show = ["show servers state"]
+        if pools is not None:
+            show = [f"show servers state {word(pool)}" for pool in sorted(pools)]
+        listing = await run(*show)
         present = runtime.parse_servers(listing)
         weights = runtime.parse_weights(listing)
         shares = files.shares(config)
@@ -396,14 +381,15 @@ class HAProxy:
         replies = await run(*additions)
         await self._set_map(pid, versions.MAP_FILE, versions.entries(config))
         commands = _weight_commands(weights, wanted)
-        share_commands = await self._share_commands(pid, shares)
+        has_shares = pools is None or not pools.isdisjoint(shares)
+        share_commands = await self._share_commands(pid, shares) if has_shares else []
         commands += share_commands
         for key in sorted(present.keys() - wanted.keys()):
             commands += [f"{verb} server {'/'.join(map(word, key))}" for verb in ("disable", "del")]
         if additions or commands:
             commands += _dequeue_commands(wanted)
             replies += await run(*commands)
-            listing = await run("show servers state")
+            listing = await run(*show)
             present = runtime.parse_servers(listing)
             unweighted = _weight_commands(runtime.parse_weights(listing), wanted)
             in_use = {key for key, enabled in present.items() if enabled}
@@ -469,25 +455,38 @@ class HAProxy:
                 await self._count()
             return self._totals.services
 
-    async def _count_tasks(self) -> list[ServerReading]:
-        """Update the tasks' totals, and return the readings."""
+    async def _count_tasks(self, task_ids: Set[str] | None = None) -> list[ServerReading]:
+        """Update the totals of all tasks, or at least of these, and return the readings."""
         worker, _ = await self._identify()
+        pools = None if task_ids is None else _unless_many(self._pools_of(worker, task_ids))
         readings = await read_servers(
-            worker, lambda command: runtime.ask(self._worker_socket, command), self._waits
+            worker, lambda command: runtime.ask(self._worker_socket, command), self._waits, pools
         )
         if (await self._identify())[0] != worker:
             return []
-        self._totals.record_servers(readings)
+        self._totals.record_servers(readings, pools)
         return readings
 
-    async def task_counters(self) -> Mapping[str, TaskTraffic]:
+    def _pools_of(self, worker: int, task_ids: Set[str]) -> set[str] | None:
+        """Return the pools in which the worker has these tasks, or None if that is not known."""
+        if self._synced is None or self._synced[1] != worker:
+            return None
+        pools = {pool for pool, name in self._retired.get(worker, ()) if name.rpartition(".")[0] in task_ids}
+        for backend in self._synced[0].backends:
+            for pool, servers in backend.pools_with_standby.items():
+                pools.update([pool for server in servers if server.task_id in task_ids])
+        return pools
+
+    async def task_counters(self, task_ids: Set[str] | None = None) -> Mapping[str, TaskTraffic]:
         """See `Proxy.task_counters`."""
         async with self._lock:
             waiting = Counter[str]()
             if self._process.pid():
-                for reading in await self._count_tasks():
+                for reading in await self._count_tasks(task_ids):
                     waiting[reading.task_id] += reading.waiting
-            return {key: TaskTraffic(total, waiting[key]) for key, total in self._totals.tasks.items()}
+            totals = self._totals.tasks
+            keys = totals.keys() if task_ids is None else totals.keys() & task_ids
+            return {key: TaskTraffic(totals[key], waiting[key]) for key in keys}
 
     async def pool_counters(self) -> Mapping[str, PoolTraffic]:
         """See `Proxy.pool_counters`."""
@@ -543,6 +542,26 @@ class HAProxy:
                         yield text
                     elif (await self._identify())[0] != pid:
                         return
+
+
+def _unless_many(pools: Set[str] | None) -> Set[str] | None:
+    return pools if pools is not None and len(pools) <= MAX_LISTED_POOLS else None
+
+
+def _servers(
+    candidates: Iterable[Backend], pools: Set[str] | None
+) -> dict[runtime.ServerKey, tuple[Backend, Server]]:
+    """Return the servers that `pools` (None for all) should have."""
+    if pools is not None:
+        names = {pool.removesuffix(CANARY_SUFFIX) for pool in pools}
+        candidates = [backend for backend in candidates if backend.name in names]
+    return {
+        (pool, backends.server_name(server)): (backend, server)
+        for backend in candidates
+        for pool, servers in backend.pools_with_standby.items()
+        if pools is None or pool in pools
+        for server in servers
+    }
 
 
 def _weight_commands(

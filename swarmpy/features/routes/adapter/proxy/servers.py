@@ -14,7 +14,6 @@ from typing import NamedTuple
 
 from swarmpy.model.streams.traffic import STATUS_CLASSES, PoolTraffic
 
-_SHOW_SERVERS = "show stat -1 4 -1"
 _SESSION = re.compile(
     r"(0x[0-9a-f]+): .* be=(\S+:\S+) srv=(\S+\.\d+) .* epoch=(\S+) "
     r".* rq\[\S*an=([0-9a-f]+)h.* rp\[\S*an=([0-9a-f]+)h.* scb=\[(\d+),"
@@ -88,16 +87,19 @@ class Waits:
 
 
 async def read_servers(
-    worker: int, ask: Callable[[str], Awaitable[list[str]]], waits: Waits
+    worker: int, ask: Callable[[str], Awaitable[list[str]]], waits: Waits, pools: Set[str] | None = None
 ) -> list[ServerReading]:
-    """Read the servers of the worker that `ask` sends commands to. Raises ProxyError."""
-    first = last = parse_stats(await ask(_SHOW_SERVERS))
+    """Read the servers of `pools` (None for all) in the worker that `ask` talks to. Raises ProxyError."""
+    show = "; ".join(f"show stat {pool} 4 -1" for pool in (["-1"] if pools is None else sorted(pools)))
+    first = last = parse_stats(await ask(show)) if show else {}
     requests = set[Request]()
     if any(row.sessions and row.sent > row.answered for row in first.values()):
         requests = parse_pending(await ask("show sess"))
-        last = parse_stats(await ask(_SHOW_SERVERS))  # a request may have been answered in between
+        last = parse_stats(await ask(show))  # a request may have been answered in between
     pending = Counter(one.server for one in requests)
-    waiting = waits.update(time.monotonic(), worker, requests)
+    waiting = Counter[str]()
+    if requests or pools is None:  # otherwise other pools may have some
+        waiting = waits.update(time.monotonic(), worker, requests)
     readings = []
     for name, row in last.items():
         missing = first.get(name, row).sent - row.answered - row.retried - pending[name]

@@ -164,7 +164,8 @@ class Sessions:
     async def end_streams(self, config: ProxyConfig, retired: Mapping[int, set[runtime.ServerKey]]) -> None:
         """End the streams of routes without a task. `retired` has each worker's unwanted servers."""
         now = asyncio.get_running_loop().time()
-        vacant = (pool for one in config.backends if not any(one.pools.values()) for pool in one.pools)
+        without_stable = [one.pools for one in config.backends if not one.servers]
+        vacant = (pool for pools in without_stable if not any(pools.values()) for pool in pools)
         self._vacant_since = {pool: self._vacant_since.get(pool, now) for pool in vacant}
         for pid, servers in retired.items():
             if any(pool in self._vacant_since for pool, _ in servers):
