@@ -20,7 +20,7 @@ from swarmpy.adapters.linux import conntrack
 from swarmpy.adapters.linux.connections import KernelConnections
 from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
-from swarmpy.adapters.nftables import NftBalancer, fingerprint, libnftables
+from swarmpy.adapters.nftables import NftBalancer, balancer_rules, fingerprint, libnftables, used_vips
 from swarmpy.ports import Balancer, NetworkError, SandboxTable, VirtualService
 from tests.contracts.balancer_lab import (
     BACKENDS,
@@ -234,6 +234,71 @@ async def test_refused_udp_flow_reaches_the_first_backend_without_a_scan(
         flow.send(b"x")
         assert flow.recv(100).decode().split()[0] == BACKENDS[0]
     assert not scans.called
+
+
+@pytest.fixture
+def client(lab: Lab):
+    """The client's namespace, for rules of nftables alone."""
+    yield lab.client
+    run_in_netns(lab.client, libnftables.run, "flush ruleset\n")
+
+
+async def test_a_removal_scans_only_a_sandbox_that_has_used_the_vip(client: str) -> None:
+    nft, used = NftBalancer(), VirtualService("10.50.0.3", BACKENDS[:1])
+    before, after = (SandboxTable((*table(*BACKENDS[:count]).services, used)) for count in (2, 1))
+    run_in_netns(client, conntrack.delete_flows, lambda _flow: True)
+    await nft.apply(client, before, None)
+    assert answers(client, used.vip)
+    with patch.object(conntrack, "delete_flows") as scans:
+        await nft.apply(client, after, before)
+    assert not scans.called
+
+
+@pytest.mark.parametrize("loss", ["", "deleted", "as in 0.8.0"])
+@pytest.mark.parametrize(("vip", "backends"), [(VIP, BACKENDS), (VIP6, BACKENDS6)])
+async def test_udp_flow_moves_whatever_became_of_its_record(client, monkeypatch, vip, backends, loss) -> None:
+    nft, first, second = NftBalancer(), table(backends[0], vip=vip), table(backends[1], vip=vip)
+    run_in_netns(client, conntrack.delete_flows, lambda _flow: True)
+    with monkeypatch.context() as old:
+        if loss == "as in 0.8.0":
+            lines = [line for line in balancer_rules.base_rules() if "used" not in line]
+            old.setattr(balancer_rules, "base_rules", lambda: lines)
+        await nft.apply(client, first, None)
+    with udp_socket(client, vip, 80) as flow:
+        flow.send(b"x")
+        assert flow.recv(100).decode().split()[0] == backends[0]
+        if loss == "deleted":
+            run_in_netns(client, libnftables.run, f"delete table {balancer_rules.TABLE}")
+        await nft.apply(client, first, None)
+        await nft.apply(client, second, first)
+        flow.send(b"x")
+        assert flow.recv(100).decode().split()[0] == backends[1]
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+@pytest.mark.parametrize("vip", [VIP, VIP6])
+def test_the_marking_rules_of_ipvs_record_the_used_vips(client: str, vip: str, is_older: bool) -> None:
+    marker = NftMarker()
+
+    def scans() -> bool:
+        with patch.object(conntrack, "delete_flows") as scan:
+            run_in_netns(client, used_vips.delete_stale_flows, {vip: ()}, {vip})
+        return scan.called
+
+    def write() -> None:
+        marker.write(
+            client, table(*(BACKENDS6 if ":" in vip else BACKENDS), vip=vip), {vip: 1}, marker.read(client)
+        )
+
+    run_in_netns(client, conntrack.delete_flows, lambda _flow: True)
+    run_in_netns(client, write)
+    assert not scans()
+    with udp_socket(client, vip, 80) as flow:
+        flow.send(b"x")
+    if is_older:
+        run_in_netns(client, libnftables.run, "flush map inet swarmpy vip4; flush map inet swarmpy vip6")
+        run_in_netns(client, write)
+    assert scans()
 
 
 @pytest.mark.parametrize("vip", [VIP, VIP6])

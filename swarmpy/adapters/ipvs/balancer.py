@@ -19,6 +19,7 @@ from swarmpy.adapters.ipvs.fwmark_iptables import IptablesMarker
 from swarmpy.adapters.ipvs.fwmark_nftables import NftMarker
 from swarmpy.adapters.linux import conntrack
 from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
+from swarmpy.adapters.nftables import used_vips
 from swarmpy.adapters.nftables.monitor import ObservationCache
 from swarmpy.ports import NetworkError, SandboxTable, VirtualService
 
@@ -117,10 +118,7 @@ class IpvsBalancer:
             marker.write(sandbox, table, diff.with_flags(numbers, desired), current)
         finally:
             kernel.execute(removals)
-            if changed:
-                conntrack.delete_flows(
-                    lambda flow: flow.target in changed and flow.backend not in changed[flow.target]
-                )
+            used_vips.delete_stale_flows(changed, known.keys() if current.label else frozenset())
         return diff.digest(marker.label(table), desired)
 
     def _observe(self, sandbox: str) -> str:

@@ -9,12 +9,14 @@ from typing import NamedTuple
 from swarmpy.adapters.ipvs import half_close
 from swarmpy.adapters.ipvs.diff import MARK, MASK, NO_BACKENDS, backends_of, has_no_backends, marks_of
 from swarmpy.adapters.ipvs.fwmark import MarkState
-from swarmpy.adapters.nftables import balancer_rules, fingerprint, libnftables, policy_routing
+from swarmpy.adapters.nftables import balancer_rules, fingerprint, libnftables, policy_routing, used_vips
 from swarmpy.ports import SandboxTable
 
 _TABLE = balancer_rules.TABLE.split()[1]
 _VIP_CHAIN_PREFIXES = ("m4.", "m6.")
-_ICMP_REDIRECT = f"meta l4proto {{ icmp, ipv6-icmp }} meta mark and {MASK:#x} == {MARK:#x} redirect"
+_IS_MARKED = f"meta mark and {MASK:#x} == {MARK:#x}"
+_ICMP_REDIRECT = f"meta l4proto {{ icmp, ipv6-icmp }} {_IS_MARKED} redirect"
+_RECORD_USE = f"{_IS_MARKED} add @used4 {{ ip daddr }}; {_IS_MARKED} add @used6 {{ ip6 daddr }}"
 _MATCH_NO_BACKENDS = f"meta mark and {MASK | NO_BACKENDS:#x} == {MARK | NO_BACKENDS:#x}"
 
 
@@ -85,6 +87,7 @@ class NftMarker:
             libnftables.run(current.fingerprint.delete_commands(balancer_rules.TABLE) + _join_lines(lines))
         else:
             libnftables.run(_join_lines(_render_full(table, path, numbers)))
+            used_vips.record_existing(numbers.keys())
         self._fingerprints.store(sandbox, fingerprint.write(_TABLE, balancer_rules.MAPS, label, env_digest))
 
     def clear(self, sandbox: str) -> None:
@@ -104,11 +107,12 @@ def _render_full(
         f"table {balancer_rules.TABLE} {{",
         " map vip4 { type ipv4_addr : verdict; }",
         " map vip6 { type ipv6_addr : verdict; }",
+        *balancer_rules.USED_SET_RULES,
         f" chain {balancer_rules.IPVS_MARK_CHAIN} {{ type route hook output priority -150;"
         # Packets translated by IPVS pass here again. Clear the mark to reroute them by address only.
-        f" meta mark and {MASK:#x} == {MARK:#x} meta mark set 0;"
+        f" {_IS_MARKED} meta mark set 0;"
         " ip daddr vmap @vip4; ip6 daddr vmap @vip6; }",
-        f" chain out {{ type nat hook output priority -100; {_ICMP_REDIRECT}; }}",
+        f" chain out {{ type nat hook output priority -100; {_RECORD_USE}; {_ICMP_REDIRECT}; }}",
         " chain refuse { type filter hook output priority 0;"
         f" {_MATCH_NO_BACKENDS} meta l4proto tcp reject with tcp reset; {_MATCH_NO_BACKENDS} reject; }}",
         f" chain in {{ type nat hook input priority 100; {balancer_rules.KEEP_TRACKING}; }}",

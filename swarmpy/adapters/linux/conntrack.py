@@ -79,6 +79,14 @@ def delete_flows(predicate: Callable[[Flow], bool]) -> int:
         return len(deletions)
 
 
+def flow_targets() -> set[str]:
+    """Return the original destinations of the flows that `delete_flows` could delete. Raises NetworkError."""
+    if _is_empty():
+        return set()
+    with Netlink(netlink.NETFILTER) as nl:
+        return {flow.target for flow in map(_parse_flow, nl.dump(_GET, bytes(4))) if flow is not None}
+
+
 def connections_to(backends: Set[str]) -> set[Ends]:
     """Return the TCP connections that lead to these addresses, also through a VIP. Raises NetworkError."""
     found: set[Ends] = set()

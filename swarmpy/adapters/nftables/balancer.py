@@ -18,6 +18,7 @@ from swarmpy.adapters.nftables import (
     libnftables,
     mesh_rules,
     policy_routing,
+    used_vips,
     worker_thread,
 )
 from swarmpy.adapters.nftables.monitor import ObservationCache
@@ -161,6 +162,7 @@ class NftBalancer:
         if known is None:
             self._run(balancer_rules.render_full(table, path, sandbox))
             _delete_stale_flows(table, None)
+            used_vips.record_existing({_normalize(service.vip) for service in table.services})
             return fingerprint.write(_TABLE, balancer_rules.MAPS, label, env_digest)
         has_returns = _has_return_rules(current, table)
         commands = current.delete_commands(balancer_rules.TABLE)
@@ -205,7 +207,7 @@ def _has_return_rules(current: fingerprint.Fingerprint, table: SandboxTable) -> 
 def _delete_stale_flows(table: SandboxTable, known: _KnownServices | None) -> None:
     """Delete flows that go to no current backend, for services that are new, removed or have lost backends.
 
-    That scans the flows of all namespaces. A service's first backend needs no scan: rejections leave no flow.
+    A service's first backend needs no scan: rejections leave no flow.
     """
     desired: dict[str, tuple[str, ...]] = {service.vip: service.backends for service in table.services}
     current = {vip: service.backends for vip, service in (known or {}).items() if service}
@@ -215,14 +217,10 @@ def _delete_stale_flows(table: SandboxTable, known: _KnownServices | None) -> No
         if vip not in current or (current[vip] != backends and not set(current[vip]) <= set(backends))
     }
     changed.update({vip: () for vip in known or () if vip not in desired})
-    if changed:
-        normalized = {
-            _normalize(vip): {_normalize(backend) for backend in backends}
-            for vip, backends in changed.items()
-        }
-        conntrack.delete_flows(
-            lambda flow: flow.target in normalized and flow.backend not in normalized[flow.target]
-        )
+    used_vips.delete_stale_flows(
+        {_normalize(vip): set(map(_normalize, backends)) for vip, backends in changed.items()},
+        {_normalize(vip) for vip in changed if vip in current},
+    )
 
 
 def _normalize(address: str) -> str:

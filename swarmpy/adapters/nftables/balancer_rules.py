@@ -18,6 +18,12 @@ from swarmpy.ports import NetworkError, SandboxTable, VirtualService
 
 TABLE = "inet swarmpy"
 MAPS = ("vip4", "vip6")
+USED_SETS = ("used4", "used6")
+"""The VIPs to which the sandbox has begun a flow; see used_vips.py. The fingerprint leaves them out."""
+USED_SET_RULES = (
+    " set used4 { type ipv4_addr; flags dynamic; size 65535; }",
+    " set used6 { type ipv6_addr; flags dynamic; size 65535; }",
+)
 IPVS_MARK_CHAIN = "marking"
 """Only the IPVS balancer's ruleset has this chain. Both balancers use the same table name."""
 MARK = 0x53000000
@@ -115,6 +121,7 @@ def chain_names(table: SandboxTable, path: ReturnPath | None) -> tuple[str, ...]
     return (
         "out",
         "in",
+        "used",
         *(_RETURN_CHAINS if path else ()),
         *(ISOLATION_CHAINS if table.ingress_peers else ()),
         *(chain_of(service.vip) for service in table.services),
@@ -131,6 +138,10 @@ def base_rules() -> list[str]:
         f"table {TABLE} {{",
         " map vip4 { type ipv4_addr : verdict; }",
         " map vip6 { type ipv6_addr : verdict; }",
+        *USED_SET_RULES,
+        " chain used { type nat hook postrouting priority 90;"
+        " ct status dnat meta nfproto ipv4 add @used4 { ct original ip daddr };"
+        " ct status dnat meta nfproto ipv6 add @used6 { ct original ip6 daddr }; }",
         " chain out { type nat hook output priority -100; ip daddr vmap @vip4; ip6 daddr vmap @vip6; }",
         f" chain in {{ type nat hook input priority 100; {KEEP_TRACKING}; }}",
         "}",

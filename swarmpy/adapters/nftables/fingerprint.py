@@ -151,6 +151,15 @@ class FingerprintCache:
         self._entries.pop(sandbox, None)
 
 
+def read_keys(table: str, name: str) -> list[bytes]:
+    """Return the keys in a set of an inet table. Raises NetlinkError, also if there is no such set."""
+    with Netlink(netlink.NETFILTER) as nl:
+        replies = nl.dump(_GET_ELEMENTS, _INET + string(1, table) + string(2, name))
+    lists = (attributes(reply[_HEADER_SIZE:]).get(3, b"") for reply in replies)
+    elements = (element for listed in lists for _, element in netlink.iter_attributes(listed))
+    return [attributes(attributes(element)[1])[1] for element in elements]
+
+
 def _generation(nl: Netlink) -> int:
     reply = nl.get(_GET_GENERATION, _INET) or b""
     return int.from_bytes(attributes(reply[_HEADER_SIZE:]).get(1, b""))
