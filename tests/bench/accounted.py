@@ -38,10 +38,11 @@ def wrapper(folder: Path) -> tuple[str, ...]:
     return (sys.executable, "-P", __file__, str(folder))
 
 
-def collect(lab: Lab, folder: Path) -> dict[str, Account]:
+def collect(lab: Lab, folder: Path, *, without: str = "") -> dict[str, Account]:
     """Return each node's account since the last call."""
-    paths = {node.name: folder / f"{node.name}.json" for node in lab.members}
-    for node in lab.members:
+    members = [node for node in lab.members if node.name != without]
+    paths = {node.name: folder / f"{node.name}.json" for node in members}
+    for node in members:
         paths[node.name].unlink(missing_ok=True)
         nodes.signal_program(lab, node, "daemon", signal.SIGUSR1)
     wait_until(lambda: all(map(Path.exists, paths.values())), 30, "the accounts are written")

@@ -184,6 +184,12 @@ def process_seconds(pid: int) -> float:
     return time.clock_gettime((~pid << 3) | 2)  # what clock_getcpuclockid(3) returns
 
 
+def program_seconds(lab: Lab, program: str, *, without: str = "") -> float:
+    """Return the CPU time that a program has used on all nodes."""
+    members = [node for node in lab.members if node.name != without]
+    return sum(process_seconds(nodes.find_program(lab, node, program).pid) for node in members)
+
+
 def spec_of(name: str, replicas: int, image: str) -> dict[str, Any]:
     """Return the spec of an idle service that stops immediately."""
     return {

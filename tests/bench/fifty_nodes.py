@@ -1,11 +1,11 @@
 """A cluster of 50 real Engines beside Docker Swarm, and what an uninvolved node costs as the cluster grows.
 
-    python -m tests.bench.fifty_nodes [--sizes N...] [--only CASE] [--write]      needs root and 12 GiB
+    python -m tests.bench.fifty_nodes [--sizes N...] [--only CASE] [--release VERSION] [--write]
 
-Run it alone: it takes about 15 minutes on two cores. Each size has a lab with three managers, and a routed
-service with one replica for each node. The largest also runs a `dnsrr` service on both orchestrators, and
-ends with the leader's machine being killed. The exit status is 1 if a step exceeds its time limit, or if
-swarmpy marks a live node down.
+It needs root and 12 GiB. Run it alone: it takes about 15 minutes on two cores. Each size has a lab with three
+managers, and a routed service with one replica for each node. The largest also runs a `dnsrr` service on both
+orchestrators, and ends with the leader's machine being killed. The exit status is 1 if a step exceeds its
+time limit, or if swarmpy marks a live node down.
 """
 
 import argparse
@@ -37,11 +37,13 @@ from tests.bench.contenders import (
     Swarmpy,
     containers,
     process_seconds,
+    program_seconds,
     without_live_restore,
 )
 from tests.bench.results import OURS, Samples, table
 from tests.bench_lab import temporary_lab
 from tests.report import Report, add_write_option
+from tests.upgrade import release
 
 SERVICE, NETWORK = "site", "backend"
 ROUTED = f"{OURS}, with a route"
@@ -123,7 +125,10 @@ class Run:
     def measure(self, *, routed: bool) -> None:
         """Record the column of the comparison."""
         self.notes.add("create (s)", self.name, self.create(routed=routed))
+        before = program_seconds(self.lab, self.one.program)
         self.notes.add("update (s)", self.name, self.update())
+        used = program_seconds(self.lab, self.one.program) - before
+        self.notes.add("update: CPU of Swarm's Engines or of the daemons (s)", self.name, used)
         time.sleep(SETTLE_TIME)
         spent = costs(self.lab, self.one.program, lambda: None)
         self.notes.add(
@@ -197,7 +202,7 @@ def measure_uninvolved(one: Contender, notes: Samples) -> None:
             notes.add(f"{case}: {COSTS[key]}", f"{len(one.lab.members)} nodes", value)
 
 
-def compare(lab: Lab, cases: list[str], notes: Samples, by_size: Samples) -> None:
+def compare(lab: Lab, cases: list[str], notes: Samples, by_size: Samples, version: str | None) -> None:
     """Run the comparison in the largest lab."""
     if "swarm" in cases:
         without_live_restore(lab)
@@ -208,6 +213,8 @@ def compare(lab: Lab, cases: list[str], notes: Samples, by_size: Samples) -> Non
         theirs.remove()
         swarm.dissolve()
     ours = Swarmpy(lab)
+    if version:
+        ours.wrapper = release.check_out(lab.folder / "release", version)
     ours.form()
     if "dnsrr" in cases:
         plain = Run(ours, OURS, notes)
@@ -227,8 +234,11 @@ def main() -> int:
     )
     parser.add_argument("--sizes", type=int, nargs="+", default=[5, 20, 50], help="Nodes (%(default)s)")
     parser.add_argument("--only", action="append", choices=CASES, default=[])
+    parser.add_argument("--release", choices=release.since("0.8.0"), help="Run it in the largest lab instead")
     add_write_option(parser)
     options, notes, by_size = parser.parse_args(), Samples(), Samples()
+    if options.release and options.write:
+        parser.error("the manual has only the figures of this version")
     *smaller, largest = sorted(options.sizes)
     if int(ARP_LIMIT.read_text()) < 2 * largest**2:
         parser.error(f"the lab's nodes share one ARP table: write {2 * largest**2} or more to {ARP_LIMIT}")
@@ -241,7 +251,7 @@ def main() -> int:
                 time.sleep(SETTLE_TIME)
                 measure_uninvolved(Swarmpy(lab), by_size)
         with temporary_lab(name, workers=largest - 3, with_cluster=False) as lab:
-            compare(lab, options.only or list(CASES), notes, by_size)
+            compare(lab, options.only or list(CASES), notes, by_size, options.release)
         report.add(*table(notes.figures))
         report.add(f"An uninvolved worker in {WINDOW:g} s, with the routed service:")
         report.add(*table(by_size.figures))

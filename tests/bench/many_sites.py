@@ -1,6 +1,6 @@
 """Many routed sites of one replica on three real nodes, of which one is killed.
 
-    python -m tests.bench.many_sites [--sites 250] [--minutes 20]        (as root, alone on the machine)
+    python -m tests.bench.many_sites [--sites 250] [--minutes 20] [--release VERSION]     (as root, alone on the machine)
 
 A site answers once every live node's proxy serves it. The limit is the time in which the two other Engines
 start as many plain containers, beside their sites. The exit code is 1 if a site does not answer in time.
@@ -15,11 +15,14 @@ import time
 from collections.abc import Iterable
 
 from swarmpy.adapters.linux.netns import run_in_netns
+from swarmpy.lab import cluster as lab_cluster
 from swarmpy.lab import nodes
 from tests import engines
 from tests.bench.beside_swarm import plain
+from tests.bench.contenders import program_seconds
 from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import WEB_1, Cluster
+from tests.upgrade import release
 
 SITES_PER_STACK = 25
 
@@ -77,6 +80,7 @@ def measure(cluster: Cluster, count: int, deadline: float) -> None:
     with plain(cluster.lab, len(lost), without=victim):
         limit = time.monotonic() - started
     print(f"the other Engines start {len(lost)} plain containers in {limit:.1f} s", flush=True)
+    before = program_seconds(cluster.lab, "daemon", without=victim)
     started = time.monotonic()
     cluster.kill(victim, "node")
     wait_for_sites(cluster, others, lost, deadline)
@@ -84,6 +88,8 @@ def measure(cluster: Cluster, count: int, deadline: float) -> None:
     print(
         f"the leader's {len(lost)} sites answer again after {seconds:.1f} s: {seconds / limit:.2f} times that"
     )
+    used = program_seconds(cluster.lab, "daemon", without=victim) - before
+    print(f"the other daemons took {used:.1f} s of CPU meanwhile")
     wait_for_sites(cluster, others, sites, deadline)
 
 
@@ -93,11 +99,14 @@ def main() -> None:
     )
     parser.add_argument("--sites", type=int, default=250)
     parser.add_argument("--minutes", type=float, default=20, help="The time limit")
+    parser.add_argument("--release", choices=release.since("0.8.0"), help="Run this release instead")
     options = parser.parse_args()
     deadline = time.monotonic() + 60 * options.minutes
     print(f"On {engines.use_newest()}")
-    with temporary_lab(f"sites-{os.getpid()}", managers=3, workers=0) as lab:
-        measure(Cluster(lab), options.sites, deadline)
+    with temporary_lab(f"sites-{os.getpid()}", managers=3, workers=0, with_cluster=False) as lab:
+        wrapper = release.check_out(lab.folder / "release", options.release) if options.release else ()
+        lab_cluster.bootstrap(lab, print, wrapper=wrapper)
+        measure(Cluster(lab, wrapper), options.sites, deadline)
 
 
 if __name__ == "__main__":

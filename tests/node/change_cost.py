@@ -41,6 +41,16 @@ class Cost:
         return self.calls[LEADER]["manager/dispatcher/table_cache.py:TableCache.networks_of"]
 
 
+def _name(entry) -> str:
+    """Return PATH:FUNCTION for a profile's entry, or "" if it is not swarmpy's."""
+    file = getattr(entry.code, "co_filename", "")
+    return f"{file.removeprefix(PACKAGE)}:{entry.code.co_qualname}" if file.startswith(PACKAGE) else ""
+
+
+def _is_model(entry) -> bool:
+    return _name(entry).startswith("model/")
+
+
 async def _count(cluster: ClusterHarness, begin) -> Cost:
     cost, profiles, run = Cost(), defaultdict(lambda: cProfile.Profile(builtins=False)), asyncio.Handle._run
 
@@ -67,10 +77,12 @@ async def _count(cluster: ClusterHarness, begin) -> Cost:
         await asyncio.gather(begin(), asyncio.sleep(WINDOW))
     for node, profile in profiles.items():
         for entry in profile.getstats():
-            file = getattr(entry.code, "co_filename", "")
-            path = file.removeprefix(PACKAGE)
-            if path != file and not path.startswith("sim/"):
-                cost.calls[node][f"{path}:{entry.code.co_qualname}"] += entry.callcount
+            if _name(entry).startswith("sim/"):  # a fake's own use of the model is no work of a real node
+                cost.calls[node].subtract(
+                    {_name(call): call.callcount for call in entry.calls or () if _is_model(call)}
+                )
+            elif _name(entry):
+                cost.calls[node][_name(entry)] += entry.callcount
     return cost
 
 
