@@ -13,7 +13,6 @@ import yarl
 
 from swarmpy.adapters.linux import priority
 from swarmpy.features.routes.adapter.proxy import runtime
-from swarmpy.features.routes.adapter.proxy.config import SHARES_FILE
 from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
 from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.model.labels.routes import HEALTH_PATH
@@ -154,7 +153,7 @@ async def test_a_change_of_tasks_reads_no_unchanged_map_and_searches_no_processe
     monkeypatch.setattr(runtime, "ask", lambda socket, line: commands.append(line) or ask(socket, line))
     monkeypatch.setattr(priority, "protect_running", lambda *_: commands.append("search"))
     await site.apply({A: "t2"})
-    assert [line.rpartition("/")[2] for line in commands if "show map" in line] == [SHARES_FILE]
+    assert [line for line in commands if "show map" in line] == []
     assert "search" not in commands
     assert await site.answers(1) == ["t2"]
 

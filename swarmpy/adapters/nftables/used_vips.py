@@ -17,7 +17,8 @@ from swarmpy.adapters.nftables.balancer_rules import TABLE, USED_SETS
 def record_existing(vips: Set[str]) -> None:
     """Add the VIPs of the flows that are older than the ruleset. Call it before writing the fingerprint."""
     for vip in sorted(conntrack.flow_targets() & vips):
-        libnftables.run(f"add element {TABLE} {USED_SETS[':' in vip]} {{ {vip} }}\n")
+        name = "used6" if ":" in vip else "used4"
+        libnftables.run(f"add element {TABLE} {name} {{ {vip} }}\n")
 
 
 def delete_stale_flows(backends: Mapping[str, Collection[str]], known: Set[str]) -> None:

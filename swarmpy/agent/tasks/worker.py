@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import cached_property
 from typing import Protocol
 
 from msgspec.structs import asdict, replace
@@ -191,7 +192,6 @@ class Worker:
         """Keys whose action finished after the last poll began, which may therefore not show its result."""
         self._just_created: dict[str, Container] = {}
         """New containers by task ID, kept until a poll includes them so that they can start at once."""
-        self._settled = SettledTasks()
         self._empty = asyncio.Event()
         self._shutting_down = False
         self._throttle = Throttle(idle_factor=9.0, max_delay=0.25)
@@ -215,6 +215,10 @@ class Worker:
     def images(self) -> ImageSupply:
         """The images of this node's tasks."""
         return self._executor.images
+
+    @cached_property
+    def _settled(self) -> SettledTasks:
+        return SettledTasks()
 
     def _make_executor(self, sockets: Sockets, volumes: Volumes | None) -> TaskExecutor:
         return TaskExecutor(

@@ -155,6 +155,8 @@ class Dispatcher:
             for key, session in self._sessions.items()
             if session.networks.tables and (affects_all or not networks.isdisjoint(session.networks.tables))
         }
+        if affects_all and self._tables.on_all_nodes():  # some may get their first table
+            members = set(self._sessions)
         self._batcher.add(members - nodes, before, after, tasks)
 
     def _wake_nodes(self, nodes: Set[str]) -> None:

@@ -62,18 +62,21 @@ class TableCache:
             self._state = state
         return state
 
+    def on_all_nodes(self) -> frozenset[str]:
+        """Return the IDs of the networks that every node needs."""
+        state = self.state()
+        if self._on_all_nodes[0] is not state.services:
+            self._on_all_nodes = state.services, tables.cluster_wide_networks(state)
+        return self._on_all_nodes[1]
+
     def networks_of(self, node_id: str) -> list[str]:
         """Return the sorted IDs of the networks that the node needs."""
         state = self.state()
-        services, on_all_nodes = self._on_all_nodes
-        if services is not state.services:
-            on_all_nodes = tables.cluster_wide_networks(state)
-            self._on_all_nodes = state.services, on_all_nodes
         inputs = state.task_map_on(node_id), state.standalones_on(node_id)
         cached = self._workload_networks.get(node_id)
         if cached is None or not _are_same(cached[0], inputs):
             cached = self._workload_networks[node_id] = inputs, tables.workload_networks(state, node_id)
-        return sorted(cached[1] | on_all_nodes)
+        return sorted(cached[1] | self.on_all_nodes())
 
     def awaited(self) -> tuple[str, ...]:
         """Return the sorted IDs of the nodes that have not reconnected since a restore."""

@@ -264,9 +264,14 @@ class _Network:
         )
 
     @cached_property
-    def returns(self) -> dict[bool, tuple[Return, ...]]:
-        """The return routes, by whether the sandbox has IPv6."""
-        return {ipv6: _return_routes(self.table, ipv6=ipv6) for ipv6 in (False, True)}
+    def returns(self) -> tuple[Return, ...]:
+        """The return routes of a sandbox without IPv6."""
+        return _return_routes(self.table, ipv6=False)
+
+    @cached_property
+    def returns6(self) -> tuple[Return, ...]:
+        """The return routes of a sandbox with IPv6."""
+        return _return_routes(self.table, ipv6=True)
 
 
 def _affected_tasks(old: _Network | None, new: _Network | None) -> set[str]:
@@ -332,7 +337,7 @@ class SandboxTables:
             if network.shared.ingress:
                 address = _first_address(4, network.addresses[task_id])
                 address6 = _first_address(6, network.addresses[task_id])
-                returns = network.returns[bool(address6)]
+                returns = network.returns6 if address6 else network.returns
                 peers = tuple(map(attrgetter("mac"), returns)) if network.shared.isolated else ()
         ids = tuple(one.table.id for one in networks)
         if ids not in self._services:

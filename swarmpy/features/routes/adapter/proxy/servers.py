@@ -90,7 +90,8 @@ async def read_servers(
     worker: int, ask: Callable[[str], Awaitable[list[str]]], waits: Waits, pools: Set[str] | None = None
 ) -> list[ServerReading]:
     """Read the servers of `pools` (None for all) in the worker that `ask` talks to. Raises ProxyError."""
-    show = "; ".join(f"show stat {pool} 4 -1" for pool in (["-1"] if pools is None else sorted(pools)))
+    names = ["-1"] if pools is None else sorted(pools)
+    show = "; ".join(f"show stat {name} 4 -1" for name in names)
     first = last = parse_stats(await ask(show)) if show else {}
     requests = set[Request]()
     if any(row.sessions and row.sent > row.answered for row in first.values()):
