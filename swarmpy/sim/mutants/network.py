@@ -5,10 +5,10 @@ from typing import Any
 
 from swarmpy.agent.network import reconciler
 from swarmpy.agent.network.engine_networks import EngineNetworks
-from swarmpy.agent.network.link_monitor import LinkMonitor
 from swarmpy.agent.network.links import apply_forwarding
 from swarmpy.agent.network.pending_endpoints import PendingEndpoints
 from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.agent.node_network import NodeNetwork
 from swarmpy.manager.dispatcher.table_cache import NetworkSync, TableCache
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import NetworkUpdates
@@ -138,7 +138,7 @@ def _joining_swept() -> list[Patch]:
 @bug("cut-off-kept", "a container keeps running after losing a network link", scenario="cluster",
      faults=("link-removed",))  # fmt: skip
 def _cut_off_kept() -> list[Patch]:
-    return [(LinkMonitor, "link_error", lambda self, task_id: "")]
+    return [(NodeNetwork, "link_errors", lambda self: {})]
 
 
 @bug(
