@@ -51,8 +51,7 @@ class Table[O: Object]:
 
     def __iter__(self) -> Iterator[O]:
         """Iterate over the objects in ID order."""
-        rows = self.rows
-        return (rows[key] for key in sorted(rows))
+        return map(self.rows.__getitem__, sorted(self.rows))
 
     def with_rows(self, rows: Mapping[str, O], keys: Iterable[str]) -> Table[O]:
         """Return a table with new `rows`, which may differ from the current ones only at `keys`."""
