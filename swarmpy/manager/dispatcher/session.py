@@ -157,7 +157,7 @@ class Session:
         self._cached_for = state.cluster, required
         settled = self.assignment_cache if is_same_cluster else {}
         services = state.services.rows
-        cache = {}
+        cache: dict[str, tuple[Task, Service | None, m.AssignedTask]] = {}
         duties: dict[str, dict[str, ListenerDuties]] = {}
         for key, task in (state.task_map_on(self.node_id) or {}).items():
             match settled.get(key):

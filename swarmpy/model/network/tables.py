@@ -208,7 +208,7 @@ def compute_delta(old: NetworkTable | None, new: NetworkTable) -> TableDelta:
     )
 
 
-def _diff_rows[R: (Endpoint, ServiceEntry)](
+def _diff_rows[R: Endpoint | ServiceEntry](
     old: tuple[R, ...], new: tuple[R, ...]
 ) -> tuple[tuple[R, ...], tuple[str, ...]]:
     """Return the new or changed rows, and the IDs of those that are gone. Rows cache their hashes."""
@@ -238,7 +238,7 @@ def apply_delta(old: NetworkTable | None, delta: TableDelta) -> NetworkTable:
     )
 
 
-def _merge_rows[R: (Endpoint, ServiceEntry)](
+def _merge_rows[R: Endpoint | ServiceEntry](
     old: tuple[R, ...], changed: tuple[R, ...], gone: tuple[str, ...]
 ) -> tuple[R, ...]:
     if not changed and not gone:
