@@ -1,7 +1,7 @@
 """Remembers the tasks that need nothing, so that a pass of the worker plans only the others.
 
-A task that has started is planned from its record and its container alone. The monitors add to a container
-only while a plan awaits something, and such a task is not settled.
+A task that has started is planned from its record, its container and a few conditions of the node. The
+monitors add to a container only while a plan awaits something, and such a task is not settled.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

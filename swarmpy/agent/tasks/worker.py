@@ -481,7 +481,8 @@ class Worker:
         # The last poll may show a new container before all its networks were connected.
         new = {item.id: item for item in self._just_created.values()}
         listed = [container for container in containers if container.id not in new] + list(new.values())
-        conditions = self._devices.access, self._shutting_down, self._network.link_errors()
+        blockers = {key for local in self.tasks.values() for key in local.blockers}
+        conditions = self._devices.access, self._shutting_down, self._network.link_errors(), blockers
         settled = self._settled.unchanged(asyncio.get_running_loop().time(), self.tasks, listed, conditions)
         annotated = [
             one if one.id in settled else self._annotate(self._completion.annotate(one)) for one in listed
