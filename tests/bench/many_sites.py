@@ -76,6 +76,8 @@ def measure(cluster: Cluster, count: int, deadline: float) -> None:
     victim = cluster.leader()
     others = [name for name in cluster.managers if name != victim]
     lost = re.findall(r"_(site\d+)\.", cluster.engine("ps", "--format", "{{.Names}}", node=victim).stdout)
+    if not lost:
+        raise SystemExit(f"the leader {victim} runs none of the sites: use more")
     started = time.monotonic()
     with plain(cluster.lab, len(lost), without=victim):
         limit = time.monotonic() - started

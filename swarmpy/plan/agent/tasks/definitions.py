@@ -55,5 +55,5 @@ def wait_note(node_state: WorkerState, local: LocalTask) -> str:
 
 def blockers(node_state: WorkerState) -> set[str]:
     """Return the IDs of the containers that tasks wait for."""
-    waiting = (local for local in node_state.tasks.values() if local.status.state not in TERMINAL)
+    waiting = [local for local in node_state.tasks.values() if local.status.state not in TERMINAL]
     return {key for local in waiting for key in local.blockers}
