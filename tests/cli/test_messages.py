@@ -20,7 +20,7 @@ from tests.cli.conftest import Run
         ("service craete", 1, "create"),
         ("service lst", 1, "list"),
         ("volume mv", 1, "move"),
-        ("restart web", 1, "service restart"),
+        ("restart web", 1, "service restart' or 'stack restart"),
         ("logs web", 1, "service logs' or 'stack logs' or 'route logs"),
         ("scale web=2", 1, "service scale"),
         ("rebalance", 1, "service rebalance"),

@@ -141,7 +141,7 @@ GROUP = CommandGroup(
         ),
         Command(
             "restart",
-            "Restart a stack's services in their order of dependency, without running its jobs",
+            "Restart a stack's services in dependency order, without running its jobs",
             "swarmpy.features.stacks.cli.restart:restart",
             args="STACK",
             count=(1, 1),
