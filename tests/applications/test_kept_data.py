@@ -104,6 +104,7 @@ def test_new_wordpress_takes_effect_with_the_printed_command(tmp_path):
         [command] = set(re.findall(r"swarmpy (service restart .*)", user.deploy(services, volumes)))
         assert not is_new()
         [way_back] = re.findall(r"swarmpy (snapshot restore .*)", user.run(*shlex.split(command)))
+        assert cluster.tasks("blog_wordpress"), "the command has waited for the new task"
         assert is_new()
         user.run(*shlex.split(way_back))
         assert not is_new()

@@ -4,6 +4,7 @@ from typing import Any
 
 from swarmpy.cli.commands.service.waiting.outcome import paused_update_warning
 from swarmpy.cli.commands.service.waiting.progress import wait_for_service
+from swarmpy.cli.commands.service.waiting.rollout import wait_for_services
 from swarmpy.cli.commands.volumes.handlers import REMOVE_TIMEOUT, print_remarks
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
@@ -38,7 +39,13 @@ def restart_all(
     awaited = [] if detach else [name for name in services if name not in failures]
     for name in awaited:
         try:
-            wait_for_service(client, name, quiet=quiet, skip_hold=True)
+            if renews:  # that is no update, so the status of the last one says nothing
+                ids = [services[name]["ID"]]
+                wait_for_services(
+                    client, ids, quiet=quiet, unchanged=ids, skip_holds=True, skip_canaries=True
+                )
+            else:
+                wait_for_service(client, name, quiet=quiet, skip_hold=True)
         except CommandError as error:
             failures[name] = error.message
     for name, message in failures.items():
