@@ -59,6 +59,8 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     """Whether it has been replaced, but still serves the assets of its version's pages."""
     node_down: bool = False
     """Whether it is `serving` although its node is down, because its service has no other task."""
+    internal: bool = False
+    """Whether it is an isolated task, for which all of its networks count as internal."""
 
 
 class CanaryShare(msgspec.Struct, frozen=True, gc=False):

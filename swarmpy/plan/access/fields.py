@@ -208,7 +208,7 @@ LABELS: dict[str, Rule] = {
     **_prefixed(free, "docker-socket", "image", "image.platforms"),  # checked with the mount or the image
     **_prefixed(free, "checkpoint", "may-complete", "release-snapshot"),
     **_prefixed(free, "built", "built-over", "drain-delay", "listen-wait", "move-timeout", "skip-rebalance"),
-    **_prefixed(free, "leave-volume", "log-history", "project-mounts"),
+    **_prefixed(free, "isolated", "leave-volume", "log-history", "project-mounts"),
     **_prefixed(_replicated_volumes, "replicated-volumes"),
     **_prefixed(free, "schedule", "schedule-catch-up", "schedule-history", "schedule-overlap"),
     **_prefixed(

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from difflib import get_close_matches
 
 from swarmpy.model import images, project_mounts
-from swarmpy.model.labels import completion, dependencies, devices
+from swarmpy.model.labels import ISOLATED_LABEL, completion, dependencies, devices
 from swarmpy.model.labels.registry import LABELS, PREFIX
 from swarmpy.model.labels.volumes import FROM_LABEL
 from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
@@ -24,6 +24,7 @@ KNOWN = {
     **dict.fromkeys((DRAIN_LABEL, TIMEOUT_LABEL, readiness.LABEL, AFFINITY_LABEL), "service"),
     project_mounts.LABEL: "container",
     FROM_LABEL: "container",
+    ISOLATED_LABEL: "container",
     completion.LABEL: "service",
     dependencies.ORDER_LABEL: "service",
     **dict.fromkeys((f"{PREFIX}built", f"{PREFIX}built-over"), "service"),  # set by `stack deploy --build`

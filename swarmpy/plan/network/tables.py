@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from operator import attrgetter
 
 from swarmpy.gotemplate.errors import TemplateError
-from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.labels import ISOLATED_LABEL, NAMESPACE_LABEL
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.network import addressing
 from swarmpy.model.network.keys import KeyRing
@@ -246,6 +246,7 @@ def task_endpoints(
                 targets=target_overrides.get(group_key, ()) if ready else (),
                 canary=task.id in canaries,
                 node_down=task.id in serving and task.is_resumable,
+                internal=ISOLATED_LABEL in task.view.container.labels,
             )
         )
     return tuple(endpoints)

@@ -43,6 +43,7 @@ def test_the_known_labels_are_those_of_the_reference():
     automatic = {
         "image": "container",
         "image.platforms": "container",
+        "isolated": "container",
         "project-mounts": "container",
         "volumes-from": "container",
         "built": "service",

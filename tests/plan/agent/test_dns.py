@@ -111,6 +111,13 @@ def test_container_does_not_shadow_service_on_other_network() -> None:
     assert found("mesh") == ("10.0.1.4",)
 
 
+def test_no_query_of_an_isolated_task_is_forwarded():
+    endpoints = tuple(replace(one, internal=True) for one in FRONT.endpoints)
+    resolver = Resolver({"front": replace(FRONT, endpoints=endpoints)}, {"t2": ("192.0.2.1",)})
+    assert resolver.answer(DnsQuery("front", "10.0.1.4", "example.com", "A")) == DnsAnswer(refused=True)
+    assert resolver.answer(DnsQuery("front", "10.0.1.4", "web", "A")).addresses
+
+
 def test_internal_network_does_not_forward():
     assert resolve("nope", client="10.0.2.99", network="back") == DnsAnswer(refused=True)
     assert resolve("web", network="gone").refused

@@ -302,3 +302,10 @@ def test_dns_path_is_internal_only_if_every_network_is() -> None:
     sandboxes = local_tables.SandboxTables({"n1": back, "ingress": mesh(endpoint(3))})
     assert sandboxes.table("t2").dns.internal
     assert not sandboxes.table("t3").dns.internal
+
+
+def test_dns_path_of_an_isolated_task_is_internal_on_any_network() -> None:
+    isolated = with_(endpoint(3), internal=True)
+    sandboxes = local_tables.SandboxTables({"n1": table(endpoint(2), isolated), "ingress": mesh(isolated)})
+    assert sandboxes.table("t3").dns.internal
+    assert not sandboxes.table("t2").dns.internal

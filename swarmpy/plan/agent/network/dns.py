@@ -13,7 +13,7 @@ The ingress network joins unrelated stacks, so it has no names. Unless it is iso
 without a dot, which cannot pass for a domain.
 
 As an extension, `SLOT.SERVICE` resolves to the task in that slot. Unknown names are forwarded upstream,
-unless all of the client's networks are internal.
+unless all of the client's networks are internal, or it is isolated.
 """
 
 from collections.abc import Iterable, Mapping
@@ -204,6 +204,8 @@ class Resolver:
         return DnsAnswer(addresses=tuple(dict.fromkeys(addresses)), ttl=TTL)
 
     def _answer_unknown(self, zones: list[_Zone], client: Endpoint | None) -> DnsAnswer:
+        if client is not None and client.internal:
+            return DnsAnswer(refused=True)
         servers = self._upstreams.get(client.id) if client is not None else None
         if servers == ():
             return DnsAnswer(passed=True)

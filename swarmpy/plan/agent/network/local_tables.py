@@ -258,6 +258,7 @@ class _Network:
     def __init__(self, table: NetworkTable) -> None:
         self.table = table
         self.addresses = {one.id: one.addresses for one in table.endpoints}
+        self.internal_tasks = {one.id for one in table.endpoints if one.internal}
         server = _first_address(4, dns_addresses(table))
         self.shared = _Shared(
             _virtual_services(table), table.nodes, server, table.ingress, table.isolated, table.internal
@@ -283,9 +284,10 @@ def _affected_tasks(old: _Network | None, new: _Network | None) -> set[str]:
 
 def _dns_path(task_id: str, networks: Sequence[_Network]) -> DnsPath | None:
     """Return the path to the first network's DNS server. Each answers for all of a container's networks."""
+    internal = all(one.shared.internal or task_id in one.internal_tasks for one in networks)
     for network in networks:
         if network.shared.dns_server and (client := _first_address(4, network.addresses[task_id])):
-            return DnsPath(client, network.shared.dns_server, all(one.shared.internal for one in networks))
+            return DnsPath(client, network.shared.dns_server, internal)
     return None
 
 

@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from swarmpy.model.images import engine_tag, pushed_id_on
+from swarmpy.model.labels import ISOLATED_LABEL
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import (
     ContainerSpec,
@@ -135,6 +136,7 @@ def _connections(
     """
     endpoint = endpoint_view(task.endpoint)
     internal = all(networks[network.network_id].internal for network in task.networks)
+    internal |= ISOLATED_LABEL in template_view(task.template).container.labels
     connections = []
     for attachment in task.networks:
         network = networks[attachment.network_id]
