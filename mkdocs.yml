@@ -97,6 +97,7 @@ nav:
           - docs/reference/builds.md
           - docs/reference/volumes.md
           - docs/reference/snapshots.md
+          - docs/reference/clones.md
           - docs/reference/routes.md
           - docs/reference/dns-records.md
           - docs/reference/update-traffic.md

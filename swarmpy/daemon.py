@@ -72,6 +72,7 @@ from swarmpy.features.addresses.adapter.vrrp.host import KeepalivedHost
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.adapter import make_checkpoint_ports
 from swarmpy.features.checkpoints.feature import Checkpoints
+from swarmpy.features.clones.feature import Clones
 from swarmpy.features.data_rollback.feature import DataRollback
 from swarmpy.features.disks.adapter.resources import ProcResources
 from swarmpy.features.disks.adapter.storage import DockerStorage
@@ -242,6 +243,7 @@ class SystemDependencies:
             Overview(records),
             Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs, self.snapshots.files),
             DataRollback(self.snapshots.restic),
+            Clones(self.snapshots.restic),
             Replication(drbd),
             Checkpoints(
                 lambda: make_checkpoint_ports(

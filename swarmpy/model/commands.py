@@ -18,6 +18,7 @@ from swarmpy.model.objects import (
     Alert,
     Attachment,
     Certificate,
+    Clone,
     Cluster,
     Credential,
     FollowSettings,
@@ -308,6 +309,8 @@ class CreateFile(FileCommand, frozen=True, kw_only=True, tag="create-file"):
 
     spec: str
     data: bytes
+    copy_of: str = ""
+    """In a clone's release, the ID of the revision whose data it gets. Its steps have no room for that."""
 
 
 class UpdateFile(FileCommand, frozen=True, kw_only=True, tag="update-file"):
@@ -763,6 +766,14 @@ CertificateCommand = UpdateAcme | CreateInternalCA | RecordCertificate
 TunnelCommand = UpdateUnderlay | RotateTunnelKeys | ReportTunnels
 
 
+class StartClone(Command, frozen=True, kw_only=True, tag="start-clone"):
+    """Store a stack's `clone`, and start the release that makes or changes it, as `StartRelease` does."""
+
+    clone: Clone
+    release: Release
+    follows: int | None = None
+
+
 class StartRelease(Command, frozen=True, kw_only=True, tag="start-release"):
     """Have the leader carry out the steps of `release`. The caller generates its ID, and the leader its
     number and author. It is refused if the stack's latest release no longer has the number `follows`.
@@ -1052,6 +1063,7 @@ AnyCommand = (
     | RestartService
     | ConfirmPassword
     | RecordComposeReading
+    | StartClone
     | ControlUpdate
     | DecideCanary
     | JudgeUpdate

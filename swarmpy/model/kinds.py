@@ -18,6 +18,7 @@ from swarmpy.model.objects import (
     Build,
     Certificate,
     Checkpoint,
+    Clone,
     ComposeReading,
     Config,
     Follow,
@@ -270,6 +271,7 @@ RELEASE_SPEC: Kind[ReleaseSpec] = Kind(
 COMPOSE_READING: Kind[ComposeReading] = Kind(
     "compose-reading", ComposeReading, lambda item: item.id, plural="compose_readings"
 )
+CLONE: Kind[Clone] = Kind("clone", Clone, lambda item: item.id, redacted=("basic_auth",))
 SNAPSHOT: Kind[Snapshot] = Kind("snapshot", Snapshot, lambda item: item.id)
 PLACEMENT: Kind[SnapshotPlacement] = Kind(
     "snapshot-placement", SnapshotPlacement, lambda item: item.id, plural="snapshot_placements"
@@ -321,6 +323,7 @@ REGISTRY: dict[str, Kind[Any]] = {
         PLACEMENT,
         COMPOSE_READING,
         STACK_SETTINGS,
+        CLONE,
     )
 }
 """By name, in the order in which snapshots store them."""

@@ -20,6 +20,7 @@ from swarmpy.model.objects import (
     Build,
     Certificate,
     Checkpoint,
+    Clone,
     Cluster,
     ComposeReading,
     Config,
@@ -81,6 +82,7 @@ class ClusterState:
     users: Table[User] = field(default_factory=Table)
     grants: Table[StackGrants] = field(default_factory=Table)
     compose_readings: Table[ComposeReading] = field(default_factory=Table)
+    clones: Table[Clone] = field(default_factory=Table)
     releases: Table[Release] = field(default_factory=Table)
     release_specs: Table[ReleaseSpec] = field(default_factory=Table)
     snapshots: Table[Snapshot] = field(default_factory=Table)

@@ -1,4 +1,4 @@
-"""Replaces the data of volumes. Restores, imports and rollbacks with data are all this one operation.
+"""Replaces the data of volumes. Restores, imports, rollbacks with data and clones all use this.
 
 1. Each node reads the new data into staging space, while the tasks run.
 2. The volumes are held, which stops their tasks.

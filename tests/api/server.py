@@ -5,6 +5,7 @@ from swarmpy.api.server import ApiServer
 from swarmpy.features.addresses.adapter.dns import DnsClient
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.feature import Checkpoints
+from swarmpy.features.clones.feature import Clones
 from swarmpy.features.data_rollback.feature import DataRollback
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
@@ -52,6 +53,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
         Overview(records),
         Snapshots(lambda: restic(), None, None, None),  # noqa: PLW0108  tests replace it
         DataRollback(lambda: restic()),  # noqa: PLW0108
+        Clones(lambda: restic()),  # noqa: PLW0108
         Replication(None),
         Checkpoints(ports=None, restic=None),
         Memory(host=None),

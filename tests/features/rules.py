@@ -4,6 +4,7 @@ from functools import partial
 
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.feature import Checkpoints
+from swarmpy.features.clones.feature import Clones
 from swarmpy.features.data_rollback.feature import DataRollback
 from swarmpy.features.disks.feature import DiskFailures, Disks
 from swarmpy.features.git.feature import Git
@@ -37,6 +38,7 @@ FEATURES = [
     Overview,
     Snapshots,
     DataRollback,
+    Clones,
     Replication,
     Checkpoints,
     Memory,

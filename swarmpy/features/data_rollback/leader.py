@@ -1,4 +1,4 @@
-"""Carries out rollbacks with data, each as a `Replacement` of a stack's volumes.
+"""Carries out rollbacks with data and clones, each as a `Replacement` of a stack's volumes.
 
 Each attempt reads all volumes again, so a new leader just begins one.
 """
@@ -7,6 +7,7 @@ import asyncio
 import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -14,18 +15,21 @@ from swarmpy.features.data_rollback.plan import phases
 from swarmpy.features.snapshots.leader.restore_source import staged
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.manager.leader_loop import LeaderContext
-from swarmpy.model.commands import AdvanceData
-from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
+from swarmpy.model.commands import AdvanceData, ForgetVolume
+from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.objects import Release, ReleaseData, SnapshotScope, VolumeRestore
 from swarmpy.model.specs import SECOND
-from swarmpy.model.streams.volumes import ImportParams
+from swarmpy.model.streams.volumes import REMOVE, ImportParams, RemoveParams
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle import halts
 from swarmpy.plan.volumes.mounts import node_name, record_of
+from swarmpy.plan.volumes.saved import Key
 from swarmpy.streams import kept_data
+from swarmpy.streams.calls import open_call
 from swarmpy.streams.replacement import Part, Replacement
 from swarmpy.streams.task_group import TaskGroup
+from swarmpy.streams.volume_copy import expect
 from swarmpy.streams.volume_lease import Lease
 
 logger = logging.getLogger(__name__)
@@ -52,12 +56,16 @@ async def drive(leader: LeaderContext, restic: Restic) -> None:
                 await watch.wait()
 
 
+def _key(restore: VolumeRestore) -> Key:
+    return restore.name, restore.target
+
+
 class _Rollback(Replacement):
     """Halts the whole stack instead of only the volumes' tasks, and stores its progress in the release."""
 
     def __init__(self, leader: LeaderContext, restic: Restic, release: Release) -> None:
         assert release.data is not None
-        keeps = not release.data.skips_snapshot
+        keeps = not (release.data.skips_snapshot or release.data.creates)
         super().__init__(leader, leader.open_stream, release.id, "a rollback", keeps=keeps)
         self._leader = leader
         self._restic = restic
@@ -82,13 +90,26 @@ class _Rollback(Replacement):
         self._data = data
 
     def _marked(self) -> ReleaseData:
-        volumes = (replace(one, written=(one.name, one.target) in self.written) for one in self._data.volumes)
+        volumes = (replace(one, written=_key(one) in self.written) for one in self._data.volumes)
         return replace(self._data, volumes=tuple(volumes))
 
     async def _attempt(self) -> None:
         self._data = phases.relocated(self._leader.state, self._data)
-        self.written = {(one.name, one.target) for one in self._data.volumes if one.written}
+        self.written = {_key(one) for one in self._data.volumes if one.written}
+        if self._data.creates and self._data.phase == "undoing":
+            await self._remove_written()
         await self.replace([self._part(restore) for restore in phases.due(self._leader.state, self._data)])
+
+    async def _remove_written(self) -> None:
+        """Undo a clone. No task has run on its volumes."""
+        for name, node_id in sorted(self.written):
+            if (node := self._leader.state.nodes.get(node_id)) is None:
+                continue
+            async with Lease(self._leader, self._holder, (name,), [node], self._reason).held():
+                with suppress(NotFound):
+                    async with open_call(self._open_stream, node, REMOVE, RemoveParams(name=name)) as stream:
+                        await expect(stream, "end")
+                await self._leader.submit(ForgetVolume(name=name, node_id=node_id, holder=self._holder))
 
     def _part(self, restore: VolumeRestore) -> Part:
         state = self._leader.state
@@ -98,12 +119,22 @@ class _Rollback(Replacement):
         record = record_of(state, restore.name, restore.target)
         target = ImportParams(
             name=restore.name,
-            overwrite=True,
+            overwrite=restore.written or not self._data.creates,
             labels=restore.labels,
             options=record.options if record else {},
             size=restore.total,
         )
-        return Part(restore.name, node, staged(self._leader, self._restic, node, restore, target))
+        staging = staged(self._leader, self._restic, node, restore, target, partial(self._report, restore))
+        return Part(restore.name, node, staging)
+
+    async def _report(self, restore: VolumeRestore, size: int) -> None:
+        """Store how much of a volume its node has read."""
+        if size and self._data.phase == "reading":
+            volumes = (
+                replace(one, copied=min(size, one.total)) if _key(one) == _key(restore) else one
+                for one in self._data.volumes
+            )
+            await self._enter(replace(self._data, volumes=tuple(volumes)))
 
     async def _before_holds(self) -> None:
         """Halt the services, and wait until they have stopped."""
@@ -123,7 +154,7 @@ class _Rollback(Replacement):
         """Keep all volumes in one snapshot, even empty ones, and store the restores that put them back."""
         if self._data.phase != "stopping":
             return
-        labels = {(one.name, one.target): one.labels for one in self._data.volumes}
+        labels = {_key(one): one.labels for one in self._data.volumes}
         scope = SnapshotScope(
             reason="replaced", stack=self._release.stack, release=self._release.number, volumes=tuple(labels)
         )

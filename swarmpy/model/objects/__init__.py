@@ -13,6 +13,7 @@ from swarmpy.model.objects.addresses import Address
 from swarmpy.model.objects.base import Object
 from swarmpy.model.objects.certificates import AcmeAccount, Certificate, InternalCA, OrderFailure
 from swarmpy.model.objects.checkpoints import Checkpoint, CheckpointPhase
+from swarmpy.model.objects.clones import Clone
 from swarmpy.model.objects.cluster import (
     Action,
     ApiListener,
@@ -162,6 +163,7 @@ __all__ = [
     "Certificate",
     "Checkpoint",
     "CheckpointPhase",
+    "Clone",
     "Cluster",
     "ComposeReading",
     "Config",
@@ -274,6 +276,7 @@ AnyObject = (
     | User
     | StackGrants
     | ComposeReading
+    | Clone
     | StackSettings
     | Receiver
     | Release

@@ -5,7 +5,7 @@ from typing import Literal
 from swarmpy.model.codec import StrictStruct
 from swarmpy.model.objects.base import Object
 from swarmpy.model.objects.stack_settings import StackSettings
-from swarmpy.model.objects.volumes import VolumeRestore
+from swarmpy.model.objects.volumes import ImageVolume, VolumeRestore
 
 
 class ReleaseSpec(Object, frozen=True, kw_only=True, tag="release-spec"):
@@ -87,6 +87,10 @@ class ReleaseData(StrictStruct, frozen=True, kw_only=True):
     kept: tuple[VolumeRestore, ...] = ()
     """From `replacing` on, the restores that put the replaced data back."""
     skips_snapshot: bool = False
+    creates: bool = False
+    """Whether the volumes are new, as a clone's are. No snapshot keeps them, and an undo removes them."""
+    image_volumes: dict[str, ImageVolume] = {}
+    """By name, those of the volumes that only an image declares, and that the stack has yet to keep."""
     error: str = ""
 
 

@@ -55,7 +55,9 @@ def _check_images(state: ClusterState, service: Service) -> None:
         image = state.images.get(pushed_id(container))
         name = repository_of(container.image)
         pusher = image.pushed_for.get(name, stack) if image and container.image not in before else stack
-        if pusher != stack and not Owner(state, stack).has_grant(Grant("image", name)):
+        owner = Owner(state, stack)
+        is_accepted = owner.has_grant(Grant("image", name)) or (image and owner.was_cloned_with(image))
+        if pusher != stack and not is_accepted:
             remedy = (
                 f"'swarmpy grant add {stack} image={name}'"
                 if stack

@@ -126,7 +126,7 @@ def _own_image_name(state: ClusterState, user: User, command: Any) -> None:
     pushing_stack(state, user, command.name)
 
 
-def _own_release(state: ClusterState, user: User, command: c.StartRelease) -> None:
+def _own_release(state: ClusterState, user: User, command: c.StartRelease | c.StartClone) -> None:
     """Check that the user may deploy the release's stack.
 
     Each step is a command of the same user, and is checked when it is applied.

@@ -165,10 +165,15 @@ def _beginnings(text: str, secret: str) -> Iterator[tuple[int, int]]:
 
 
 def stored_secrets(state: ClusterState, stack: str) -> frozenset[str]:
-    """Return the stored values that a followed stack's messages and specs must not show.
+    """Return the stored values that the messages and specs of a followed stack or its clone must not show.
 
     Under a harmless name, a word such as `file` or `memory` is left out: the Engine's errors use those too.
     """
+    clone = state.clones.get(stack)
+    return _followed_secrets(state, stack) | _followed_secrets(state, clone.source if clone else "")
+
+
+def _followed_secrets(state: ClusterState, stack: str) -> frozenset[str]:
     follow = state.follows.get(stack)
     origin = follow and state.follows.get(follow.parent or stack)
     if not follow or not origin or not origin.settings:

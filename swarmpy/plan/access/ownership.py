@@ -63,6 +63,7 @@ class Owner:
         self.state = state
         self.stack = stack
         self.grants = granted_to(state, stack)
+        self._clone = state.clones.get(stack)
 
     def has_grant(self, needed: Grant) -> bool:
         """Return whether one of the stack's grants allows `needed`."""
@@ -174,8 +175,13 @@ class Owner:
         return (
             self.stack in image.pushed_for.values()
             or image.id in self._deployed_images
+            or self.was_cloned_with(image)
             or any(self.may_push(repository_of(tag)) for tag in image.tags)
         )
+
+    def was_cloned_with(self, image: Image) -> bool:
+        """Return whether the stack is a clone that got the image from its source."""
+        return self._clone is not None and image.id in self._clone.images
 
     def is_private(self, repository: str) -> bool:
         """Return whether nodes may hold the repository's images for another stack only."""
@@ -206,13 +212,14 @@ class Owner:
 
     @cached_property
     def _pulled_with_credentials(self) -> set[str]:
-        """The repositories that other stacks pull with credentials, and this one does not."""
+        """The repositories that other stacks pull with credentials, and neither this one nor its source."""
         by_stack = [(item.stack, item.image) for item in self.state.release_specs.rows.values() if item.auth]
         for item in self.state.services.rows.values():
             used = (*specs_of(item), service_view(item.previous_spec))
             has_auth = item.auth or item.previous_auth or item.requested.auth
             by_stack += ((stack_of(item), spec.task_template.container.image) for spec in used if has_auth)
-        found = [(stack == self.stack, repository_of(image)) for stack, image in by_stack]
+        stacks = (self.stack, self._clone.source) if self._clone else (self.stack,)
+        found = [(stack in stacks, repository_of(image)) for stack, image in by_stack]
         return {name for own, name in found if not own} - {name for own, name in found if own}
 
 

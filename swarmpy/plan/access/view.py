@@ -139,6 +139,7 @@ SELECTORS: dict[str, Selector | None] = {
     "release-spec": _by_stack("release-spec"),
     "grant": lambda seen: filter(None, map(seen.state.grants.get, seen.stacks)),
     "compose-reading": lambda seen: filter(None, map(seen.state.compose_readings.get, seen.stacks)),
+    "clone": lambda seen: filter(None, map(seen.state.clones.get, seen.stacks)),
     "stack-setting": lambda seen: filter(None, map(seen.state.stack_settings.get, seen.stacks)),
     "follow": lambda seen: filter(None, map(seen.state.follows.get, seen.stacks)),
     "build": _by_stack("build"),
@@ -263,7 +264,7 @@ class View:
 
     def _build(self, state: ClusterState) -> ClusterState:
         seen = Visibility(state, self._user)
-        secrets = {follow.id: stored_secrets(state, follow.id) for follow in state.follows}
+        secrets = {one.id: stored_secrets(state, one.id) for one in (*state.follows, *state.clones)}
         earlier = self._redacted if secrets == self._secrets else {}
         self._secrets = secrets
         self._redacted = {}

@@ -28,10 +28,15 @@ _NAME_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]{0,62}[a-zA-Z0-9])?\Z")
 def create(_now: int, state: ClusterState, command: c.CreateFile) -> Admitted:
     """Store the first revision. Raises ClusterError."""
     kind = REGISTRY[command.kind]
-    name = _validate(kind, command.spec, command.data).name
+    data = command.data
+    if command.copy_of:
+        if (original := state.table(kind).get(command.copy_of)) is None:
+            raise NotFound(f"the {kind.name} to copy was removed meanwhile: try again")
+        data = original.data
+    name = _validate(kind, command.spec, data).name
     if state.named(kind, name) is not None or command.id in state.table(kind):
         raise AlreadyExists(f"{kind.name} {name} already exists")
-    item = kind.type(id=command.id, name=name, spec=command.spec, data=command.data, revision=1)
+    item = kind.type(id=command.id, name=name, spec=command.spec, data=data, revision=1)
     return [Put(item, f"{kind.name} create")], c.Result(id=item.id)
 
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import RestoreVolumes
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
-from swarmpy.model.objects import BindSource, Volume, VolumeRestore, VolumeUser
+from swarmpy.model.objects import BindSource, Volume, VolumeRestore, VolumeSnapshot, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volume_lifecycle.moves import next_tasks, volumes_moving_with
@@ -51,7 +51,7 @@ def entry_for(state: ClusterState, manifest: Manifest, volume: Volume) -> SavedV
     return max(related, key=rank, default=None)
 
 
-def caveat(entry: SavedVolume) -> str:
+def caveat(entry: SavedVolume | VolumeSnapshot) -> str:
     """Return what the owner of a restored volume must know about its consistency, or ""."""
     if entry.method != "command":
         return ""

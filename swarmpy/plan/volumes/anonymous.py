@@ -30,13 +30,17 @@ def with_names(template: str, service_name: str, kept: tuple[tuple[str, str], ..
     raw = json.loads(template)
     for mount, fields in zip(mounts, raw["ContainerSpec"]["Mounts"], strict=True):
         if needs_name(mount):
-            path = re.sub(r"[^a-zA-Z0-9_]+", "-", mount.target).strip("-")[-MAX_PATH_LENGTH:]
-            digest = crc32(mount.target.rstrip("/").encode(errors="replace"))
-            name = f"{service_name}.{{{{.Task.Slot}}}}.{path}-{digest:08x}"
+            name = name_of(service_name, mount.target, "{{.Task.Slot}}")
             fields["Source"] = dict(kept).get(posixpath.normpath(mount.target), name)
             options = fields["VolumeOptions"] = fields.get("VolumeOptions") or {}
             options["Labels"] = {**(options.get("Labels") or {}), ANONYMOUS_LABEL: ""}
     return compact_json(raw)
+
+
+def name_of(service_name: str, target: str, slot: str) -> str:
+    """Return the name of a slot's volume at the path `target`."""
+    path = re.sub(r"[^a-zA-Z0-9_]+", "-", target).strip("-")[-MAX_PATH_LENGTH:]
+    return f"{service_name}.{slot}.{path}-{crc32(target.rstrip('/').encode(errors='replace')):08x}"
 
 
 def without_names(template: TaskTemplate) -> TaskTemplate:

@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from swarmpy.adapters.raft import RaftLog, RaftSettings
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.feature import Checkpoints
+from swarmpy.features.clones.feature import Clones
 from swarmpy.features.data_rollback.feature import DataRollback
 from swarmpy.features.disks.feature import DiskFailures, Disks
 from swarmpy.features.git.feature import Git
@@ -210,6 +211,7 @@ class SimDependencies:
             Overview(records),
             Snapshots(lambda: self.restic, lambda: self.live_volumes, None, lambda: machine.snapshot_files),
             DataRollback(lambda: self.restic),
+            Clones(lambda: self.restic),
             Replication(machine.replicas),
             Checkpoints(
                 lambda: checkpoint_ports(

@@ -117,6 +117,7 @@ ROUTES = {
     ("deploy", Target.STACK): {
         "POST /swarmpy/v1/stacks/{name}/abort",
         "POST /swarmpy/v1/stacks/{name}/check",
+        "POST /swarmpy/v1/stacks/{name}/clone",
         "POST /swarmpy/v1/stacks/{name}/data-rollback",
         "POST /swarmpy/v1/stacks/{name}/deploy",
         "POST /swarmpy/v1/stacks/{name}/promote",
@@ -202,7 +203,7 @@ DEPLOYER_COMMANDS = {
         "cancel-move",
     },
     Permission.OWN_IMAGE_NAME: {"record-image", "record-platforms", "untag-image"},
-    Permission.OWN_STACK: {"start-release"},
+    Permission.OWN_STACK: {"start-clone", "start-release"},
     Permission.OWN_FOLLOW: {"change-variables", "record-compose-reading", "request-poll"},
 }
 """A viewer may send none."""

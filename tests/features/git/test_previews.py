@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.git.plan import deployment, preview_grants, preview_hosts, preview_specs, previews
 from swarmpy.features.git.plan.builds import Section
+from swarmpy.features.stacks.plan.copies import references
 from swarmpy.features.stacks.plan.deploy import StackError
 from swarmpy.model import commands as c
 from swarmpy.model.errors import InvalidArgument
@@ -82,14 +83,14 @@ def test_hosts_are_valid_distinct_and_the_same_for_the_next_commit(branch, liste
 
 @pytest.mark.parametrize("text", ["A={}", '["https://{}:443/x"]', "wss://user:word@{}", "Host: {}", "a,{},b"])
 def test_a_host_is_replaced(text):
-    assert preview_hosts.replace_in(text.format("Shop.test"), {"shop.test": OWN}) == text.format(OWN)
+    assert references.replace_in(text.format("Shop.test"), {"shop.test": OWN}) == text.format(OWN)
 
 
 @pytest.mark.parametrize(
     "text", ["a@shop.test", "smtp.shop.test", "my-shop.test", "shop.test.org", "/srv/shop.test", "localhost"]
 )
 def test_what_only_resembles_a_host_stays(text):
-    assert preview_hosts.replace_in(text, {"shop.test": OWN, "localhost": API}) == text
+    assert references.replace_in(text, {"shop.test": OWN, "localhost": API}) == text
 
 
 def test_productions_service_names_mean_the_previews_own(h):

@@ -1,11 +1,13 @@
 """Progress of volume transfers on stderr: one updating line on a terminal, otherwise occasional lines."""
 
+import json
 import sys
 import time
+from collections.abc import Iterator
 from typing import Any, Self
 
 from swarmpy.cli.format.human import escape_control, format_bytes
-from swarmpy.client.api import ApiError
+from swarmpy.client.api import ApiError, Client
 
 TERMINAL_INTERVAL, LOG_INTERVAL = 0.2, 5.0
 """Minimum seconds between updates of the byte count."""
@@ -27,6 +29,17 @@ class Progress:
 
     def __exit__(self, *_: object) -> None:
         self._end_line()
+
+    def follow(
+        self, client: Client, path: str, query: dict[str, str], body: Any = None
+    ) -> Iterator[dict[str, Any]]:
+        """Start an operation, and show and yield its events. Raises ApiError if it reports a failure."""
+        rest = b""
+        for chunk in client.stream(path, query, method="POST", body=body):
+            *lines, rest = (rest + chunk).split(b"\n")
+            for event in map(json.loads, lines):
+                self.handle(event)
+                yield event
 
     def handle(self, event: dict[str, Any]) -> None:
         """Show one event. Raises ApiError if it reports a failure."""

@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
+from swarmpy.features.data_rollback.plan import creation
 from swarmpy.features.stacks.plan.releases import execution
 from swarmpy.features.stacks.plan.releases.ledger import MAX_REASON_LENGTH, Ledger
 from swarmpy.model.audit import Caller
@@ -66,9 +67,13 @@ def _advance(
         raise NotFound("the rollback has ended")
     ledger = Ledger(now, state)
     release = replace(stored, data=command.data)
-    if command.data.phase == "failed":
+    if command.data.phase == "failed" and command.data.creates:
+        ledger.end(release, Verdict("failed", f"nothing was made: {command.data.error}"))
+        ledger.apply(creation.discarded(ledger.state, release))
+    elif command.data.phase == "failed":
         ledger.end(release, Verdict("failed", f"the data is as it was: {command.data.error}"))
     elif command.data.phase == "done":
+        ledger.apply(creation.kept_volumes(state, command.data))
         execution.apply_steps(ledger, replace(release, applied_at=now), admit, at_least=0)
     else:
         ledger.put(release)

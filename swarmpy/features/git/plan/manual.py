@@ -48,7 +48,7 @@ def respected(state: ClusterState, stack: Stack, build: Build) -> Stack:
     }
     settings = msgspec.structs.replace(settings, replicas=counts)
     stack = deployment.apply(state, stack, settings, "repeat" if build.head else "commit")
-    return replace(stack, skipped_jobs=_skipped_jobs(state, stack, build))
+    return replace(stack, skipped_jobs=stack.skipped_jobs | _skipped_jobs(state, stack, build))
 
 
 def _skipped_jobs(state: ClusterState, stack: Stack, build: Build) -> frozenset[str]:

@@ -5,7 +5,6 @@ BRANCH.DOMAIN, and the others are BRANCH--NAME.DOMAIN. No branch's own label has
 """
 
 import hashlib
-import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -47,18 +46,6 @@ def is_own(own: str, host: str) -> bool:
     """Return whether `host` is reserved for the preview at `own`."""
     name = host.partition(".")[0].partition("--")[2]
     return host in (own, _sibling(own, name))
-
-
-def replace_in(text: str, hosts: Mapping[str, str]) -> str:
-    """Replace each of the hosts where it is a whole name. Mail addresses and file paths stay as they are."""
-
-    def replacement(match: re.Match[str]) -> str:
-        host = match["host"].lower()
-        if "." not in host or host not in hosts:
-            return match[0]
-        return (match["url"] or "") + hosts[host]
-
-    return re.sub(r"(?:(?P<url>//(?:[^\s/@,]*@)?)|(?<![\w.@/-]))(?P<host>[\w.-]+)", replacement, text)
 
 
 def _routes(services: Specs) -> list[tuple[str, routes.Route]]:

@@ -7,10 +7,10 @@ from msgspec.structs import replace
 from swarmpy.features.git.plan import preview_hosts, previews
 from swarmpy.features.git.plan.builds import Section
 from swarmpy.features.git.plan.deployment import Json, deployed_specs
+from swarmpy.features.stacks.plan.copies import references
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.labels import NAMESPACE_LABEL, dependencies, routes, snapshots
+from swarmpy.model.labels import NAMESPACE_LABEL, routes, snapshots
 from swarmpy.model.objects import Follow
-from swarmpy.plan.access.fields import PROXY_LABELS
 from swarmpy.plan.access.ownership import Owner, specs_of
 from swarmpy.state.cluster_state import ClusterState
 
@@ -24,23 +24,19 @@ def confine(
     hosts = preview_hosts.assign(preview.host, services, deployed_specs(state, preview.id).values())
     _check_hosts(state, preview, set(hosts.values()))
     yield from _move_routes(now, state, preview, services, hosts)
-    names = {_name_in_production(preview, spec).lower(): spec["Name"] for spec in services}
+    names = {
+        references.original_name(preview.parent, preview.id, spec).lower(): spec["Name"] for spec in services
+    }
     for spec in services:
-        container = spec["TaskTemplate"]["ContainerSpec"]
-        _replace_hosts(container, hosts)
-        _take_production_name(preview, spec)
-        _await_own_services(spec["Labels"], names)
+        references.replace_hosts(spec["TaskTemplate"]["ContainerSpec"], hosts)
+        references.take_original_name(preview.parent, preview.id, spec)
+        references.await_own_services(spec["Labels"], names)
         _leave_out_of_snapshots(preview, spec)
-        if spec.get("EndpointSpec", {}).pop("Ports", None):
-            yield f"a preview publishes no ports: those of service {spec['Name']} are left out"
-        labelled = [one for one in (spec, container) if any(map(_is_for_proxy, one.get("Labels", {})))]
-        for one in labelled:
-            one["Labels"] = _without_proxy_labels(one["Labels"])
-        if labelled:
-            yield f"a preview has no labels for other proxies: those of service {spec['Name']} are left out"
+        yield from references.close(spec, "preview")
     for index, section in enumerate(sections):
-        arguments = {key: preview_hosts.replace_in(text, hosts) for key, text in section.arguments.items()}
-        sections[index] = replace(section, arguments=arguments, labels=_without_proxy_labels(section.labels))
+        arguments = {key: references.replace_in(text, hosts) for key, text in section.arguments.items()}
+        labels = references.without_proxy_labels(section.labels)
+        sections[index] = replace(section, arguments=arguments, labels=labels)
 
 
 def _check_hosts(state: ClusterState, preview: Follow, hosts: set[str]) -> None:
@@ -84,36 +80,6 @@ def _move_routes(
             spec["Labels"][routes.LABEL] = routes.format_routes(map(moved, found), lifts)
 
 
-def _replace_hosts(container: Json, hosts: Mapping[str, str]) -> None:
-    """Put the preview's hosts into a container's environment, command and health check.
-
-    A preview's page must call its own API, and its server must accept its own Host.
-    """
-    lists = [container.get(key, []) for key in ("Env", "Command", "Args")]
-    lists.append(container.get("Healthcheck", {}).get("Test", []))
-    for texts in lists:
-        texts[:] = [preview_hosts.replace_in(text, hosts) for text in texts]
-
-
-def _name_in_production(preview: Follow, spec: Json) -> str:
-    return f"{preview.parent}{spec['Name'].removeprefix(preview.id)}"
-
-
-def _take_production_name(preview: Follow, spec: Json) -> None:
-    """Make a full name such as shop_db mean this service, on the preview's own networks."""
-    name = _name_in_production(preview, spec)
-    for network in spec["TaskTemplate"].get("Networks", ()):
-        aliases = network.get("Aliases", [])
-        if network.get("Target", "").startswith(f"{preview.id}_") and name not in aliases:
-            network["Aliases"] = [*aliases, name]
-
-
-def _await_own_services(labels: dict[str, str], names: Mapping[str, str]) -> None:
-    for key in labels.keys() & {dependencies.LABEL, dependencies.ORDER_LABEL}:
-        entries = (entry.strip().partition(":") for entry in labels[key].split(","))
-        labels[key] = ",".join(names.get(name.lower(), name) + colon + rest for name, colon, rest in entries)
-
-
 def _leave_out_of_snapshots(preview: Follow, spec: Json) -> None:
     spec["Labels"].pop(snapshots.COMMAND_LABEL, None)
     for mount in spec["TaskTemplate"]["ContainerSpec"].get("Mounts", ()):
@@ -121,11 +87,3 @@ def _leave_out_of_snapshots(preview: Follow, spec: Json) -> None:
             own = {NAMESPACE_LABEL: preview.id, snapshots.VOLUME_LABEL: "false"}
             options = mount.setdefault("VolumeOptions", {})
             options["Labels"] = options.get("Labels", {}) | own
-
-
-def _is_for_proxy(label: str) -> bool:
-    return label.lower().startswith(PROXY_LABELS)
-
-
-def _without_proxy_labels(labels: Mapping[str, str]) -> dict[str, str]:
-    return {key: value for key, value in labels.items() if not _is_for_proxy(key)}

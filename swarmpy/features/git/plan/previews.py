@@ -5,6 +5,7 @@ import re
 from fnmatch import fnmatchcase
 
 from swarmpy.features.git.plan.status import previews_of
+from swarmpy.features.stacks.plan.copies import references
 from swarmpy.model.objects import Follow, FollowSettings
 from swarmpy.plan.access.ownership import known_stacks, specs_of
 from swarmpy.plan.problem_types import DAY
@@ -62,13 +63,8 @@ def host_name(state: ClusterState, stack: str, branch: str, domain: str) -> str:
 
 
 def is_taken(state: ClusterState, name: str) -> bool:
-    """Return whether a preview with this name would adopt anything that exists."""
-    prefix = f"{name}_"
-    return (
-        name in state.follows
-        or any(f"{other.lower()}_".startswith(prefix) for other in known_stacks(state))
-        or any(item.name.startswith(prefix) for item in (*state.volumes, *state.services))
-    )
+    """Return whether a preview with this name would adopt anything that exists, or anyone's grants."""
+    return references.is_taken(state, name) or name in map(str.lower, known_stacks(state))
 
 
 def with_certificates(now: int, state: ClusterState, hosts: list[str]) -> set[str]:

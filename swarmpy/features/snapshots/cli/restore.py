@@ -1,6 +1,5 @@
 """Handlers for `swarmpy snapshot restore` and `swarmpy restore --from-snapshot`."""
 
-import json
 import shlex
 import sys
 import time
@@ -36,12 +35,7 @@ def _events(
     client: Client, path: str, query: dict[str, str], progress: Progress, body: Any = None
 ) -> Iterator[Json]:
     """Start an operation, and show and yield its events. Raises CommandError unless it succeeds."""
-    rest = b""
-    for chunk in client.stream(path, query, method="POST", body=body):
-        *lines, rest = (rest + chunk).split(b"\n")
-        for event in map(json.loads, lines):
-            progress.handle(event)
-            yield event
+    yield from progress.follow(client, path, query, body)
     if not progress.done:
         raise CommandError(_NO_RESULT)
 

@@ -108,7 +108,7 @@ def deploy(parsed: ParsedArgs) -> int:
             return 0
         report.print_steps(steps)
         report.print_outcome(name, steps)
-        ids = [step["id"] for step in steps if step["kind"] == "service" and step["action"] in _DEPLOYED]
+        ids = [step["id"] for step in _deployed(steps)]
         with outages_first(client, ids):
             if release and parsed.get_bool("atomic") and not parsed.get_bool("detach"):
                 releases.wait_atomic(client, name, release, log, quiet=parsed.get_bool("quiet"))
@@ -122,6 +122,11 @@ def deploy(parsed: ParsedArgs) -> int:
     if unchecked:
         raise CommandError(f"{_describe_unchecked(unchecked)}\nThe rest of the stack was applied.")
     return 0
+
+
+def _deployed(steps: list[report.Step]) -> list[report.Step]:
+    """Return the steps of the services that exist afterwards. A job that a clone leaves out has no ID."""
+    return [one for one in steps if one["kind"] == "service" and one["action"] in _DEPLOYED and one["id"]]
 
 
 def _describe_unchecked(images: list[str]) -> str:
@@ -209,8 +214,7 @@ def _wait(
 ) -> None:
     """Show the verdict on each service, and then on the whole release."""
     unrelated = releases.already_failing(client, name, release)
-    deployed = (step for step in steps if step["kind"] == "service" and step["action"] in _DEPLOYED)
-    services = [step for step in deployed if step["name"] not in unrelated]
+    services = [step for step in _deployed(steps) if step["name"] not in unrelated]
     unchanged = {step["id"] for step in services if step["action"] == "keep"}
     ids = [step["id"] for step in services]
     known += (warning for step in services for warning in step["warnings"])

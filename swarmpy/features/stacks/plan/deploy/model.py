@@ -118,7 +118,7 @@ class Stack:
     locations: Mapping[str, str] = field(default_factory=dict)
     """Where a deployer's Compose files define the objects; see `Obstacles`."""
     skipped_jobs: frozenset[str] = frozenset()
-    """The services that a rollback has left as they were. They do not run, and none waits for them."""
+    """The services that a rollback or a clone leaves as they are. They do not run, and none waits."""
     settings: StackSettings | None = None
     """The settings that `services` include, as the release leaves them."""
 

@@ -108,7 +108,10 @@ def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | N
     name = service_view(text).name
     if name in draft.stack.skipped_jobs:
         job = draft.state.service_named(name)
-        note = "the job is left as it is, because the stack was rolled back"
+        reason = "the stack was rolled back"
+        if job is None and (clone := draft.state.clones.get(draft.stack.name)):
+            reason = f"this version has run on the data in {clone.source}"
+        note = f"the job is left as it is, because {reason}"
         draft.add(Step("service", name, "keep", job.id if job else "", notes=(note,)))
         return
     spec = parse_spec(text)

@@ -12,9 +12,10 @@ from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 
 
-def _start(
+def start(
     now: int, state: ClusterState, command: c.StartRelease, caller: Caller | None, admit: AdmitStep
 ) -> Admitted:
+    """Admit a release on behalf of its caller. Raises ClusterError."""
     user = calling_user(state, caller)
     author = history.author_of(state, caller)
     release = replace(command.release, author=author, user_id=user.id if user else "")
@@ -52,7 +53,7 @@ def with_record(
 
 
 COMMANDS = (
-    Declaration(c.StartRelease, Compound(_start), Permission.OWN_STACK, audit=ROUTINE),
+    Declaration(c.StartRelease, Compound(start), Permission.OWN_STACK, audit=ROUTINE),
     Declaration(c.AdvanceRelease, Compound(_advance), audit=ROUTINE),
     Declaration(c.JudgeRelease, _judge, audit=ROUTINE),
 )

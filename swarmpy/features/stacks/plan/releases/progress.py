@@ -18,6 +18,12 @@ _DATA_PHASES = {
     "replacing": "replacing the volumes",
     "undoing": "putting the present data back",
 }
+_CREATION_PHASES = {
+    "reading": "reading the snapshot",
+    "stopping": "creating the volumes",
+    "replacing": "creating the volumes",
+    "undoing": "removing the volumes again",
+}
 
 
 def describe(state: ClusterState, name: str, verdict: Verdict) -> str:
@@ -30,8 +36,13 @@ def describe(state: ClusterState, name: str, verdict: Verdict) -> str:
 
 
 def describe_data(data: ReleaseData) -> str:
-    """Return what a rollback is doing about its volumes."""
-    return _DATA_PHASES[data.phase] + (f": {data.error}" if data.error else "")
+    """Return what a rollback or a clone is doing about its volumes."""
+    text = (_CREATION_PHASES if data.creates else _DATA_PHASES)[data.phase]
+    begun = [index for index, one in enumerate(data.volumes) if one.copied >> 20]
+    if data.phase == "reading" and begun:  # they are read in their order
+        read = sum(one.total for one in data.volumes[: begun[-1]]) + data.volumes[begun[-1]].copied
+        text += f" ({read >> 20:,} of {sum(one.total for one in data.volumes) >> 20:,} MiB)"
+    return text + (f": {data.error}" if data.error else "")
 
 
 def _task_waits(state: ClusterState, service: Service) -> Iterator[str]:

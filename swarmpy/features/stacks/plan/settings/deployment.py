@@ -18,12 +18,21 @@ from swarmpy.plan.releases import route_protection
 from swarmpy.plan.settings import specs
 from swarmpy.plan.settings.routes import NO_SETTING, Merge, by_address, options
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.stacks.plan.copies import adapt, hosts
 
 
 def listed(state: ClusterState, stack: str) -> list[report.Item]:
     """Return a stack's settings as they are shown."""
     running = specs.running_specs(state, stack)
-    return report.items(stored.of(state, stack), running, is_followed=is_followed(state, stack))
+    return _items(state, stored.of(state, stack), running)
+
+
+def _items(
+    state: ClusterState, settings: StackSettings, views: Mapping[str, ServiceSpec]
+) -> list[report.Item]:
+    if (clone := state.clones.get(settings.id)) is not None:
+        settings = hosts.shown(clone, settings)
+    return report.items(settings, views, is_followed=is_followed(state, settings.id))
 
 
 def with_flags(
@@ -92,6 +101,9 @@ def loosened(state: ClusterState, settings: StackSettings) -> Iterator[str]:
 
 def apply(state: ClusterState, stack: Stack, settings: StackSettings, occasion: specs.Occasion) -> Stack:
     """Return the stack with `settings` applied, and with those that its release stores. Raises StackError."""
+    if (clone := state.clones.get(stack.name)) is not None:
+        settings = hosts.protected(clone, settings)
+        stack = adapt.adapt(state, clone, stack, settings)
     texts = {service_view(text).name: text for text, _ in stack.services}
     written = dict(texts)
     try:
@@ -103,7 +115,7 @@ def apply(state: ClusterState, stack: Stack, settings: StackSettings, occasion: 
     after = views if stack.prune else running | views
     _check_routed_services(state, settings, views, running.keys() - after.keys(), occasion)
     old = listed(state, stack.name)
-    new = report.items(settings, after, is_followed=is_followed(state, stack.name))
+    new = _items(state, settings, after)
     addresses = {route.address for spec in after.values() for route in spec.routes}
     remarks = dict(stack.remarks)
     for name, view in views.items():

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import ports
+from swarmpy.features.stacks.plan.copies.hosts import with_password
 from swarmpy.features.stacks.plan.deploy.model import Stack, StackError
 from swarmpy.features.stacks.plan.settings import changes, deployment, report, stored
 from swarmpy.model import commands as c
@@ -58,7 +59,9 @@ def _edit(state: ClusterState, old: ServiceSpec, text: str) -> tuple[StackSettin
     for route in routes.routes_of(sent.labels):
         had = protections(earlier.get(route.address, route))
         kept = {key: had[key] for key in had if key not in (*protections(route), *lifts[route.address])}
-        found.append(with_options(route, kept))
+        found.append(with_password(state.clones.get(stack), with_options(route, kept)))
+        if "basic-auth" in lifts[route.address] and stack in state.clones:
+            notes.append(f"route {route.address} keeps the password of its clone, which nothing lifts")
         notes += (
             f"route {route.address} keeps its {key}: {key}={routes.RESTRICTIONS[key]} lifts it"
             for key in kept

@@ -1,0 +1,1 @@
+"""The command `swarmpy stack clone`."""
