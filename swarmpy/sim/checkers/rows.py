@@ -79,6 +79,8 @@ class Ledger:
     def __init__(self, sim: Simulation) -> None:
         self._sim = sim
         self.skipped = 0.0
+        self.clones: dict[str, str] = {}
+        """By stack, the one whose rows it may have too."""
         self._versions: dict[str, list[Version]] = defaultdict(lambda: [Version(-math.inf, b"")])
         self._replacements: list[Replacement] = []
 
@@ -97,7 +99,7 @@ class Ledger:
         if content == last.content:
             return
         self._sim.trace.emit("model", f"{volume} had {describe(last.content)}, and has {describe(content)}")
-        if others := stacks_in(content) - {stack}:
+        if others := stacks_in(content) - {stack, self.clones.get(stack)}:
             self._sim.report_violation("own-rows", f"volume {volume} has rows of stack {min(others)}")
         self._versions[volume].append(Version(self.now, content))
         if not _only_unacknowledged_lost(last.content, content):
@@ -118,6 +120,19 @@ class Ledger:
             if version.at < start:
                 break
         return frozenset(found)
+
+    def coexisted(self, contents: Mapping[str, bytes]) -> bool:
+        """Return whether there was a time at which the volumes had these contents."""
+        begins = (
+            one.at for name in contents for one in self._versions[name] if one.content == contents[name]
+        )
+        return not contents or any(
+            all(
+                content in self.between(name, at, math.nextafter(at, math.inf))
+                for name, content in contents.items()
+            )
+            for at in begins
+        )
 
     def take_replacements(self) -> list[Replacement]:
         """Return the replacements since the last call."""

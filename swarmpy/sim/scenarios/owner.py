@@ -25,7 +25,8 @@ from swarmpy.sim.mutants.base import Patch, patched
 from swarmpy.sim.scenarios.operated import OBSERVE_INTERVAL, SETTLE_TIMEOUT, OperatedScenario
 from swarmpy.sim.scenarios.outcome import Outcome
 from swarmpy.sim.scenarios.volumes import FAULTS
-from swarmpy.sim.workloads.owner import DEPLOYER, OWNER, Owner
+from swarmpy.sim.workloads.clones import CLONE, CloningOwner
+from swarmpy.sim.workloads.owner import DEPLOYER, OWNER
 from swarmpy.sim.workloads.shops import BAD_WEB, Applications
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams import backup_file
@@ -61,7 +62,7 @@ class OwnerScenario(OperatedScenario):
         """Whether a fault has struck since the cluster was last at rest."""
         ledger = Ledger(sim)
         self._applications = Applications(sim, ledger)
-        self.owner = Owner(sim, sim.make_rng("owner"), self, ledger, self._applications)
+        self.owner = CloningOwner(sim, sim.make_rng("owner"), self, ledger, self._applications)
 
     def _check(self) -> None:
         if self.sim.loop.now >= self._written_at + WRITE_INTERVAL:
@@ -175,12 +176,13 @@ class OwnerScenario(OperatedScenario):
         for _ in range(STEPS):
             await self.owner.step()
         await self.owner.finish(FINAL_WAYS_BACK)
+        await self.owner.rehearse()
 
 
 async def _create_deployer(control: ControlPlane, _state: ClusterState) -> None:
     """Create the user without the CLI, which would open the TLS listener's real port."""
     credentials = (Credential("0" * 64),)
-    user = User(id=DEPLOYER, name=DEPLOYER, role="deployer", stacks=("acme",), credentials=credentials)
+    user = User(id=DEPLOYER, name=DEPLOYER, role="deployer", stacks=("acme", CLONE), credentials=credentials)
     await control.submit(CreateUser(user=user))
 
 

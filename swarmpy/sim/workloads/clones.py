@@ -1,0 +1,104 @@
+"""The owner's clones: made from the present or from a snapshot, deployed to, overwritten and taken back."""
+
+import asyncio
+import math
+import re
+from dataclasses import dataclass
+
+from swarmpy.sim.checkers.rows import Contents
+from swarmpy.sim.workloads.owner import FAULT_RATE, OWNER, Owner
+from swarmpy.sim.workloads.shops import Code, Shop
+
+CLONE = "trial"
+"""The name of the clone, which the deployer has too."""
+_WAY_BACK = re.compile(rf"swarmpy stack rollback --data --to \d+ {CLONE}")
+_SNAPSHOT_ID = re.compile(r"\b[Ss]napshot ([0-9a-z]{12,25})\b")
+
+
+@dataclass(frozen=True, slots=True)
+class _Past:
+    """A snapshot, the times between which it was taken, and the code that ran then."""
+
+    id: str
+    start: float
+    end: float
+    code: Code
+
+
+class CloningOwner(Owner):
+    """An owner who also rehearses a release on a clone."""
+
+    async def rehearse(self) -> None:
+        """Go through a clone's life. The source must notice none of it."""
+        shop = self._rng.choice(self.shops)
+        clone = Shop(CLONE, shop.user, shop.is_routed)
+        self._ledger.clones[clone.name] = shop.name
+        await self._cluster.run_cli(OWNER, f"swarmpy grant add {CLONE} host={CLONE}.test")
+        await self._release_once(shop, {}, may_disturb=False)
+        past = await self._note_past(shop)
+        await self._release_once(shop, {}, may_disturb=False)
+
+        chosen = self._rng.choice((None, past))
+        flags = f"--route {CLONE}.test,tls=off " if shop.is_routed else ""
+        await self._copy(shop, clone, flags, chosen)
+        if not self._applications.is_serving(clone.name):
+            await self._copy(shop, clone, flags, chosen, may_disturb=False)
+        code = chosen.code if chosen else self._releases[shop.name].code
+        if not self._applications.is_serving(clone.name, code.web):
+            self._violate("clone", f"the clone does not run {code.web}")
+        if any(stack == clone.name and image == code.job for _, stack, image in self._applications.starts):
+            self._violate("clone", f"{code.job} has run again in the clone")
+
+        code = code.with_images(self._version + 1)
+        deploy = f"swarmpy stack deploy --quiet --resolve-image never -c - {clone.name}"
+        result = await self._run(shop.user, deploy, {}, shop.compose_file(code), may_disturb=False)
+        if result.output.code:
+            self._violate(
+                "not-stuck", f"the source's file does not deploy to its clone: {result.output.text}"
+            )
+
+        way_back, replaced = await self._copy(shop, clone, "--overwrite ", self._rng.choice((None, past)))
+        if not self._applications.is_serving(clone.name, code.web):
+            self._violate("clone", f"--overwrite has taken {code.web} from the clone")
+        if way_back and replaced:
+            result = await self._run(shop.user, way_back, replaced)
+            if result.output.code and not result.is_disturbed:
+                self._violate("way-back", f"'{way_back}' failed: {result.output.text}")
+
+    async def _note_past(self, shop: Shop) -> _Past | None:
+        start = self._ledger.now
+        result = await self._run(OWNER, "swarmpy snapshot create", {}, may_disturb=False)
+        found = _SNAPSHOT_ID.search(result.output.text)
+        if not found or result.output.code:
+            return None
+        return _Past(found[1], start, self._ledger.now, self._releases[shop.name].code)
+
+    async def _copy(
+        self, shop: Shop, clone: Shop, flags: str, past: _Past | None, *, may_disturb: bool = True
+    ) -> tuple[str, Contents]:
+        """Run `stack clone`, perhaps under a fault. Return the way back that it printed, and its promise."""
+        ledger = self._ledger
+        start = ledger.now
+        command = (
+            f"swarmpy stack clone --quiet {flags}{f'--at {past.id} ' if past else ''}{shop.name} {CLONE}"
+        )
+        is_disturbed = may_disturb and self._rng.random() < FAULT_RATE
+        running = asyncio.create_task(self._cluster.run_cli(shop.user, command))
+        if is_disturbed:
+            await self._cluster.strike()
+        output = await running
+        await self._cluster.settle()
+        if output.code and not is_disturbed:
+            self._violate("not-stuck", f"'{command}' failed: {output.text}")
+        sources = dict(zip(clone.volumes, shop.volumes, strict=True))
+        window = (past.start, past.end) if past else (start, math.inf)
+        promised = {own: ledger.between(source, *window) for own, source in sources.items()}
+        replacements = self._check(command, promised, start, succeeded=not output.code)
+        if not ledger.coexisted({sources[one.volume]: one.new for one in replacements}):
+            self._violate("one-instant", f"'{command}' has copied the volumes as of different times")
+        stored = (name for machine in self._sim.machines.values() for name in machine.volumes.content)
+        if not self._applications.is_serving(clone.name) and (left := sources.keys() & set(stored)):
+            self._violate("clone", f"'{command}' has left {min(left)} behind")
+        self.counts["clones"] += bool(replacements)
+        found = _WAY_BACK.search(output.text)
+        return found[0] if found else "", {one.volume: frozenset([one.old]) for one in replacements}
