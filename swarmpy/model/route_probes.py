@@ -1,6 +1,15 @@
 """The readiness probe of a routed task: what it asks, what the task answers, and which answer is enough."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from swarmpy.model.syntax.durations import parse_duration
+
+if TYPE_CHECKING:
+    from swarmpy.model.labels.routes import Route
+
+WAIT_LABEL = "io.swarmpy.listen-wait"
 
 OPTIONAL, ANSWER, PREFER_PASS, PASS = "", "answer", "prefer-pass", "pass"
 """What a starting task must do for a route: nothing, answer with any status, or pass. With OPTIONAL it still
@@ -16,6 +25,19 @@ GRPC_HEALTH_PATH = "/grpc.health.v1.Health/Check"
 def passes(status: int, demand: str = PASS) -> bool:
     """Return whether an answer with this HTTP status passes the probe. 0 stands for no answer."""
     return 0 < status < (400 if demand == SUCCEED else 500)
+
+
+def probe_path(route: Route) -> str:
+    """Return the path that the route's probe asks a task for."""
+    return route.health or ("/" if route.strip_path else route.path)
+
+
+def is_turned_off(labels: Mapping[str, str]) -> bool:
+    """Return whether a service's labels allow no time for the probe, so that none is sent."""
+    try:
+        return parse_duration(labels.get(WAIT_LABEL, "")) == 0
+    except ValueError:
+        return False
 
 
 @dataclass(frozen=True, slots=True)

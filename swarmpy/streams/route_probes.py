@@ -2,7 +2,7 @@
 
 from swarmpy.model.objects import Node
 from swarmpy.model.streams.route_health import PROBE, ProbeRequest
-from swarmpy.plan.http_routes.probes import ProbeOrder, best_status
+from swarmpy.plan.orchestrator.probes import ProbeOrder, best_status
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, call_node
 from swarmpy.streams.fan_out import ask_nodes

@@ -176,7 +176,7 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     health: TaskHealth | None = None
     """See `plan.orchestrator.health`."""
     last_probe: LastProbe | None = None
-    """See `plan.http_routes.old_tasks`."""
+    """See `plan.orchestrator.old_tasks`."""
 
     @property
     def source_id(self) -> str:

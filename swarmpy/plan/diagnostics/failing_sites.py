@@ -1,7 +1,7 @@
 """Sites that failed before a change, and still do. The change stays, but is not known to work."""
 
 from swarmpy.model.objects import Release, Service
-from swarmpy.plan.http_routes.probes import lasting_failure
+from swarmpy.plan.orchestrator.probes import lasting_failure
 from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 

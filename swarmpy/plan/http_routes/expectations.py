@@ -9,7 +9,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.route_probes import ANSWER, AS_BEFORE, OPTIONAL, PASS, PREFER_PASS, SUCCEED, passes
 from swarmpy.model.specs import endpoint_view, service_view
-from swarmpy.plan.http_routes.old_tasks import errors_before
+from swarmpy.plan.orchestrator.old_tasks import errors_before
 from swarmpy.plan.orchestrator.probe_history import has_run, last_to_pass
 from swarmpy.plan.orchestrator.update_failures import PAUSED, ROLLBACK_PAUSED, UPDATING, is_updating
 from swarmpy.state.cluster_state import ClusterState

@@ -26,7 +26,7 @@ from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
-lazy from swarmpy.plan.http_routes import old_tasks
+lazy from swarmpy.plan.orchestrator import old_tasks
 
 COMPLETED, ROLLBACK_COMPLETED = "completed", "rollback_completed"
 PAUSED_STATES = frozenset({update_failures.PAUSED, update_failures.ROLLBACK_PAUSED})

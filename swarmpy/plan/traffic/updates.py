@@ -15,8 +15,8 @@ from swarmpy.model.objects import Service, Task, TrafficCheck
 from swarmpy.model.route_probes import passes
 from swarmpy.model.specs import SECOND, service_view
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
-from swarmpy.plan.http_routes.old_tasks import errors_before
 from swarmpy.plan.lookup import needs
+from swarmpy.plan.orchestrator.old_tasks import errors_before
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.orchestrator.update import COMPLETED, monitor_period

@@ -6,8 +6,8 @@ from swarmpy.features.routes.plan.health_admission import record_probe
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model.commands import RecordLastProbe
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.plan.http_routes.old_tasks import awaited_probe
 from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.plan.orchestrator.old_tasks import awaited_probe
 from swarmpy.plan.orchestrator.update_failures import UPDATING
 from swarmpy.state.changes import Put
 from tests.features.routes.plan_harness import Cluster

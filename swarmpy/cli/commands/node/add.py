@@ -11,7 +11,7 @@ from typing import Any
 from swarmpy import __version__
 from swarmpy.cli.commands.node import python_source
 from swarmpy.cli.commands.node.handlers import add_labels, fetch_node
-from swarmpy.cli.commands.swarm.underlay import check_tunnel
+from swarmpy.cli.commands.node.tunnel import check_tunnel
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter

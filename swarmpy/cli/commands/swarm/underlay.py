@@ -5,6 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from swarmpy.cli.commands.node.tunnel import check_tunnel
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
@@ -38,16 +39,6 @@ def await_tunnel(client: Client) -> None:
     warn("Waiting for the WireGuard tunnel...")
     info = _poll(client, lambda one: one["Swarm"].get("SwarmpyTunnel") != "down", JOIN_TIMEOUT, "/info")
     check_tunnel(info["Swarm"])
-
-
-def check_tunnel(swarm: dict[str, Any]) -> None:
-    """Raise CommandError if a node's `info` says that its tunnel reaches no manager."""
-    if swarm.get("SwarmpyTunnel") == "down":
-        raise CommandError(
-            "no manager answers through the WireGuard tunnel, so tasks on this node are cut off: allow UDP "
-            f"port {swarm.get('SwarmpyTunnelPort', 51820)} from this node to the managers, in their security "
-            "groups too. The node has joined and keeps trying; see 'swarmpy net doctor' on a manager."
-        )
 
 
 def apply(client: Client, parsed: ParsedArgs) -> None:

@@ -15,7 +15,7 @@ from swarmpy.streams.fan_out import ask_each
 from swarmpy.streams.task_group import TaskGroup
 lazy from swarmpy.features.routes.plan import health
 lazy from swarmpy.features.routes.plan.site_probes import SiteProbes
-lazy from swarmpy.plan.http_routes.probes import ProbeOrder
+lazy from swarmpy.plan.orchestrator.probes import ProbeOrder
 lazy from swarmpy.streams.route_probes import probe_tasks
 
 logger = logging.getLogger(__name__)

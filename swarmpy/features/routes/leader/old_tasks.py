@@ -12,7 +12,7 @@ from swarmpy.plan.orchestrator.update_failures import UPDATING
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 from swarmpy.streams.task_group import TaskGroup
-lazy from swarmpy.plan.http_routes.old_tasks import awaited_probe
+lazy from swarmpy.plan.orchestrator.old_tasks import awaited_probe
 lazy from swarmpy.streams.route_probes import probe_tasks
 
 logger = logging.getLogger(__name__)

@@ -13,10 +13,10 @@ from swarmpy.model.objects import Ejection, Replacement, RouteFailure, RouteHeal
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.route_health import PERIOD, PERIODS, EjectedTask, Query, Report, RouteReport
 from swarmpy.model.streams.traffic import Outcomes
-from swarmpy.plan.http_routes.probes import describe_status
 from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.lookup.task_names import replica_on_node
 from swarmpy.plan.orchestrator.enforcer import is_evicted
+from swarmpy.plan.orchestrator.probes import describe_status
 from swarmpy.plan.problem_types import MINUTE
 from swarmpy.plan.problems.services import assess
 from swarmpy.plan.volumes.mounts import node_name

@@ -12,7 +12,7 @@ from swarmpy.plan.orchestrator.enforcer import evict
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.routes.plan.replacement import is_serving, with_obstacles
-lazy from swarmpy.plan.http_routes.old_tasks import awaited_probe
+lazy from swarmpy.plan.orchestrator.old_tasks import awaited_probe
 
 
 def record(_now: int, state: ClusterState, command: RecordRouteHealth) -> Admitted:

@@ -11,9 +11,9 @@ from swarmpy.features.routes.plan import failures
 from swarmpy.model.route_probes import passes
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.route_health import Report
-from swarmpy.plan.http_routes.probes import PROBED_TASKS, ProbeOrder, proven_routes, serving_tasks
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.routes import cluster_routes
+from swarmpy.plan.orchestrator.probes import PROBED_TASKS, ProbeOrder, proven_routes, serving_tasks
 from swarmpy.state.cluster_state import ClusterState
 
 FAILING_FOR = 60 * SECOND

@@ -23,6 +23,7 @@ from swarmpy.model.route_probes import (
     Answer,
     Probe,
     passes,
+    probe_path,
 )
 from swarmpy.plan.agent.tasks import readiness
 
@@ -187,11 +188,6 @@ def route_probe(route: Route, address: str, port: int, *, passive: bool = False)
         headers=tuple(_headers(route, host, address)),
         passive=passive,
     )
-
-
-def probe_path(route: Route) -> str:
-    """Return the path that the route's probe asks a task for."""
-    return route.health or ("/" if route.strip_path else route.path)
 
 
 def _headers(route: Route, host: str, address: str) -> Iterator[tuple[str, str]]:

@@ -16,11 +16,12 @@ from swarmpy.model import databases, status_text
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import Task
+from swarmpy.model.route_probes import WAIT_LABEL
 from swarmpy.model.specs import SECOND, endpoint_view
 from swarmpy.model.syntax.durations import parse_duration
 lazy from swarmpy.model.labels.routes import Route, routes_of
 
-LABEL = "io.swarmpy.listen-wait"
+LABEL = WAIT_LABEL
 """Service label with the readiness timeout, as a duration such as 30s. 0s disables the wait."""
 DEFAULT_WAIT = 10.0
 """The timeout in seconds for services without the label."""

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.model.commands import JudgeRelease
 from swarmpy.model.objects import Release, Service
-from swarmpy.plan.http_routes.probes import serving_tasks
 from swarmpy.plan.lookup.needs import declared_behind
+from swarmpy.plan.orchestrator.probes import serving_tasks
 from swarmpy.plan.orchestrator.update import COMPLETED
 from swarmpy.plan.orchestrator.update_failures import (
     PAUSED,

@@ -8,9 +8,9 @@ from swarmpy.model.objects import PassedProbe, Release, RouteBaseline, Service
 from swarmpy.model.route_probes import passes
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import CHECKPOINT_INTERVAL, CHECKPOINTS, Outcomes, TaskTraffic
-from swarmpy.plan.http_routes.probes import probed_routes, serving_tasks
 from swarmpy.plan.lookup.needs import serves_routes
 from swarmpy.plan.lookup.stacks import owned
+from swarmpy.plan.orchestrator.probes import probed_routes, serving_tasks
 from swarmpy.plan.orchestrator.update import ROLLBACK_COMPLETED
 from swarmpy.plan.releases import history
 from swarmpy.plan.traffic import trend

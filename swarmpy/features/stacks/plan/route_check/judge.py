@@ -17,8 +17,8 @@ from swarmpy.model.route_probes import PASS, SUCCEED, passes
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
 from swarmpy.plan.agent.tasks import answers, readiness
-from swarmpy.plan.http_routes import probes
 from swarmpy.plan.lookup.needs import FaultExcuse
+from swarmpy.plan.orchestrator import probes
 from swarmpy.plan.orchestrator.update_failures import is_updating
 from swarmpy.plan.traffic import trend
 from swarmpy.plan.traffic.proportions import Proportion

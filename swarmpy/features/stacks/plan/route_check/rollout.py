@@ -3,10 +3,10 @@
 from swarmpy.model.objects import Release, Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.agent.tasks import readiness
-from swarmpy.plan.http_routes.probes import serving_tasks
 from swarmpy.plan.lookup import needs
 from swarmpy.plan.network.gaps import successions
 from swarmpy.plan.orchestrator.completion import rollback_repeats_work
+from swarmpy.plan.orchestrator.probes import serving_tasks
 from swarmpy.plan.orchestrator.update_failures import foreign_data, is_updating
 from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState

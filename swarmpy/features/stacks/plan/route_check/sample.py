@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.objects import Service
 from swarmpy.model.streams.traffic import TaskTraffic
-from swarmpy.plan.http_routes.probes import PROBED_TASKS, ProbeOrder, serving_tasks
+from swarmpy.plan.orchestrator.probes import PROBED_TASKS, ProbeOrder, serving_tasks
 from swarmpy.state.cluster_state import ClusterState
 
 

@@ -7,9 +7,7 @@ from swarmpy.model.labels.routes import Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.limits import MAX_PROBES
 from swarmpy.model.objects import Service, Task
-from swarmpy.model.route_probes import passes
-from swarmpy.plan.agent.tasks import readiness
-from swarmpy.plan.agent.tasks.answers import probe_path
+from swarmpy.model.route_probes import is_turned_off, passes, probe_path
 from swarmpy.plan.orchestrator.probe_history import last_to_pass
 from swarmpy.state.cluster_state import ClusterState
 
@@ -34,7 +32,7 @@ def serving_tasks(state: ClusterState, service: Service) -> list[Task]:
 
 def probed_routes(service: Service) -> list[Route]:
     """Return a route for each port and path, or none if the service's label turns probes off."""
-    if not readiness.wait_timeout(service.view.labels, routed=True):
+    if is_turned_off(service.view.labels):
         return []
     distinct: dict[tuple[int, str], Route] = {}
     for route in sorted(service.view.routes, key=lambda one: not one.health):

@@ -7,9 +7,9 @@ new version. The result is stored on a task, because clients must know a service
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.route_probes import SUCCEED, passes
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.http_routes.probes import PROBED_TASKS, ProbeOrder, proven_routes, serving_tasks
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.stacks import judged_with
+from swarmpy.plan.orchestrator.probes import PROBED_TASKS, ProbeOrder, proven_routes, serving_tasks
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED, UPDATING
 from swarmpy.state.cluster_state import ClusterState
 
