@@ -1,11 +1,14 @@
 """How `node update --wait` ends, given the daemon's successive progress reports."""
 
 import json
+import threading
 from contextlib import nullcontext
 from itertools import count
+from types import SimpleNamespace
 
 import pytest
 
+from swarmpy.cli.commands.node.held_requests import HeldRequests
 from swarmpy.cli.commands.node.progress import wait_for_node
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import ApiError
@@ -107,3 +110,18 @@ def test_wait_fails_if_a_held_request_does(status, duration, task, fails):
     replies.stream = lambda _path, query: [line] if query == {"ref": "web", "since": "99.000"} else []
     with pytest.raises(CommandError, match=r"^1 held request to service web") if fails else nullcontext():
         wait_for_node(replies, "id", "drain")
+
+
+def test_requests_count_while_volumes_are_moved_before_the_drain():
+    entry = {"status": 503, "duration_ms": 30000, "task": "", "node": "n", "time": "t", "request_id": "r"}
+    replies = Replies()
+    asked = threading.Event()
+    replies.get = lambda _path: asked.set() or {"held": ["web"], "time": 100}
+    replies.stream = lambda _path, _query: [json.dumps(entry).encode() + b"\n"]
+    requests = HeldRequests(replies)
+    with requests.watching("id"):
+        asked.wait()
+    with pytest.raises(CommandError, match="1 held request to service web"):
+        wait_for_node(
+            SimpleNamespace(get=lambda *_, **__: REPORT | {"tasks": []}), "id", "drain", requests=requests
+        )
