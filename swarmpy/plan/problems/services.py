@@ -19,6 +19,7 @@ from swarmpy.plan.diagnostics import unhealthy
 from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.nodes.status import is_reachable, is_unresponsive
 from swarmpy.plan.orchestrator.failures import find_failing, is_failure
+from swarmpy.plan.orchestrator.health import may_migrate
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import ServiceProgress, compute_progress, count_finished_slots
 from swarmpy.plan.orchestrator.resumption import is_unsupervised
@@ -163,6 +164,10 @@ def assess(now: int, state: ClusterState, service: Service) -> ServiceHealth:
     live = [task for task in tasks if task.desired <= TaskState.RUNNING]
     finished = 0 if counts.converged else count_finished_slots(state, service)
     is_short = mode_of(service).rolling and counts.running + finished < counts.total
+    # Its own limits apply. A problem that began earlier would keep the slow start from being notified.
+    is_migrating = any(
+        task.status.state is TaskState.STARTING and may_migrate(state, service, task) for task in live
+    )
     left_running = (task for task in tasks if is_unsupervised(state, task))
     return ServiceHealth(
         service=service,
@@ -173,7 +178,9 @@ def assess(now: int, state: ClusterState, service: Service) -> ServiceHealth:
         slow_start=unhealthy.slow_start(state, service),
         pending=next((task.status.err for task in live if task.status.state < TaskState.ASSIGNED), ""),
         volume_wait=next(filter(None, (_volume_wait(state, service, task) for task in live)), ""),
-        stopped=_why_stopped(now, tasks, live, counts.total - finished) if is_short else "",
+        stopped=_why_stopped(now, tasks, live, counts.total - finished)
+        if is_short and not is_migrating
+        else "",
         held=hold_status(now, state, service),
         unsupervised={node_name(state, task.node_id) for task in left_running} if is_short else set(),
         is_undone=failing is not None and _is_job_of_undone_release(state, service),

@@ -523,7 +523,7 @@ def test_a_further_change_does_not_end_the_time_to_migrate():
 def test_a_slow_migration_is_a_problem_that_names_the_way_back():
     site = Site()
     key = begin_update(site, NEW_IMAGE)
-    assert assess(site.now, site.state, site.state.services[key]).status.severity is None
+    assert assess(site.now + 310 * SECOND, site.state, site.state.services[key]).status.severity is None
     site._set(*site.live(key), message=f"starting: {slow_start_note('its health check fails')}")
     status = assess(site.now, site.state, site.state.services[key]).status
     assert (status.label, status.severity) == ("Slow start", "critical")
