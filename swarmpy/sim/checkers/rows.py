@@ -123,16 +123,12 @@ class Ledger:
 
     def coexisted(self, contents: Mapping[str, bytes]) -> bool:
         """Return whether there was a time at which the volumes had these contents."""
-        begins = (
-            one.at for name in contents for one in self._versions[name] if one.content == contents[name]
-        )
-        return not contents or any(
-            all(
-                content in self.between(name, at, math.nextafter(at, math.inf))
-                for name, content in contents.items()
-            )
-            for at in begins
-        )
+        for name, content in contents.items():
+            for at in (one.at for one in self._versions[name] if one.content == content):
+                then = {other: self.between(other, at, math.nextafter(at, math.inf)) for other in contents}
+                if all(contents[other] in then[other] for other in contents):
+                    return True
+        return not contents
 
     def take_replacements(self) -> list[Replacement]:
         """Return the replacements since the last call."""

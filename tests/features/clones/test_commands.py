@@ -6,7 +6,12 @@ import re
 import pytest
 
 from swarmpy.features.clones.api.data import DataSource
+from swarmpy.features.clones.plan import copies
+from swarmpy.features.clones.plan.copies import Copy
+from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import ISOLATED_LABEL
+from swarmpy.model.objects import VolumeUser
+from swarmpy.model.streams.bind_sources import Source
 from swarmpy.model.streams.disks import DiskUsage
 from swarmpy.plan.releases import history
 from swarmpy.sim.fakes.containers import BEHAVIOURS, Behaviour
@@ -130,6 +135,27 @@ def test_volumes_without_a_name_in_the_file_are_copied_too(monkeypatch):
         }
 
     run(script)
+
+
+@pytest.mark.parametrize(
+    ("found", "has_files"),
+    [
+        (None, True),
+        (Source(), False),
+        (Source(kind="directory", empty=True), False),
+        (Source(kind="file"), None),
+    ],
+)
+def test_a_bind_source_is_copied_if_it_may_have_files_and_refused_if_it_is_one(found, has_files):
+    user = VolumeUser("shop_web", 1)
+    copy = Copy(
+        source="/srv/a", user=user, node_id="n", name="a", labels={}, services=set(), is_scratch=False
+    )
+    if has_files is None:
+        with pytest.raises(FailedPrecondition, match="/srv/a of service shop_web cannot be copied"):
+            copies.has_files(copy, found)
+    else:
+        assert copies.has_files(copy, found) is has_files
 
 
 def test_a_stack_is_a_clone_until_its_volumes_are_gone():

@@ -1,6 +1,7 @@
 """Gets the source's data for a clone: from a new snapshot, or from the one of an earlier time."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from swarmpy.api.volumes.moves import Emit
 from swarmpy.features.clones.plan.copies import Copy, has_files
@@ -39,12 +40,18 @@ class DataSource:
 
     async def read(self, state: ClusterState, copies: Sequence[Copy], key: str) -> list[Wanted]:
         """Return a restore without a target for each copy that has data. Raises ClusterError."""
-        empty = {copy.name for copy in copies if is_path(copy.source) and await self._is_empty(state, copy)}
-        empty.update(copy.name for copy in copies if is_path(copy.source) and copy.is_scratch)  # as for logs
+        wanted = []
+        for copy in copies:
+            if not is_path(copy.source):
+                wanted.append(copy)
+                continue
+            is_empty = await self._is_empty(state, copy)
+            if not copy.is_scratch:  # snapshots leave out a folder for logs
+                wanted.append(replace(copy, is_scratch=is_empty))
         if self.moment is None:
-            found = await self._take(state, [copy for copy in copies if copy.name not in empty])
+            found = await self._take(state, wanted)
         else:
-            found = self._earlier(state, self.moment, copies, empty)
+            found = self._earlier(state, self.moment, wanted)
         filled = {copy.name for copy, _ in found}
         self.notes += (f"volume {copy.name} gets no data" for copy in copies if copy.name not in filled)
         self.notes += filter(None, (caveat(entry) for _, entry in found))
@@ -69,9 +76,8 @@ class DataSource:
 
         async def inspect(node: Node) -> str:
             request = bind_sources.Request(paths={copy.source: True})
-            found.update(
-                (await call_node(self._control.open_stream, node, bind_sources.INSPECT, request)).sources
-            )
+            reply = await call_node(self._control.open_stream, node, bind_sources.INSPECT, request)
+            found.update(reply.sources)
             return ""
 
         await ask_each((node for node in state.nodes if node.id == copy.node_id), inspect)
@@ -107,7 +113,7 @@ class DataSource:
         return [(copy, stored[keys[copy.name]]) for copy in copies if keys.get(copy.name) in stored]
 
     def _earlier(
-        self, state: ClusterState, moment: Moment, copies: Sequence[Copy], empty: set[str]
+        self, state: ClusterState, moment: Moment, copies: Sequence[Copy]
     ) -> list[tuple[Copy, SavedVolume | VolumeSnapshot]]:
         users = {key: entry.users for key, entry in moment.entries.items()}
         found: list[tuple[Copy, SavedVolume | VolumeSnapshot]] = []
@@ -117,7 +123,7 @@ class DataSource:
                 if not is_path(entry.name) and not Access(state, self._user).allows_entry(entry):
                     raise PermissionDenied(f"volume {entry.name} cannot be copied. {OTHERS_DATA}")
                 found.append((copy, entry))
-            elif not (copy.is_scratch or copy.name in empty):
+            elif not copy.is_scratch:
                 when = short_time(moment.taken_at)
                 raise _missing(copy, f"the snapshot of {when} lacks it: choose another time")
         return found

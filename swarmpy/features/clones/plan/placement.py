@@ -73,9 +73,8 @@ def place(
     rooms = {node.id: _Room(state, node, disks.get(node.id)) for node in state.nodes}
     restores: list[VolumeRestore] = []
     for group in _groups(by_name, wanted):
-        new = [
-            by_name[name] for name in sorted(group.services & by_name.keys()) if not state.service_named(name)
-        ]
+        names = sorted(group.services & by_name.keys())
+        new = [by_name[name] for name in names if state.service_named(name) is None]
         if not new and not group.volumes:
             continue
         size = sum(restore.total for _, restore in group.volumes)
