@@ -36,6 +36,8 @@ class SavedTask(msgspec.Struct, frozen=True):
     status: TaskStatus
     stop_reason: str = msgspec.field(default="", name="doomed")
     """Why the agent is stopping a container that should run. If set, exit code 0 is still a failure."""
+    hooks_passed: int = 0
+    hook_error: str = ""
 
 
 class SavedState(msgspec.Struct, frozen=True, kw_only=True):
@@ -86,7 +88,13 @@ def save_networks(disk: Disk, saved: SavedNetworks) -> None:
 def build_saved_state(tasks: Mapping[str, LocalTask], managers: tuple[ManagerPeer, ...]) -> SavedState:
     """Return the state to persist, without unassigned tasks and registry credentials."""
     saved = tuple(
-        SavedTask(replace(local.assigned, auth=""), local.status, local.stop_reason)
+        SavedTask(
+            replace(local.assigned, auth=""),
+            local.status,
+            local.stop_reason,
+            local.hooks_passed,
+            local.hook_error,
+        )
         for _, local in sorted(tasks.items())
         if not local.unassigned
     )

@@ -9,14 +9,13 @@ from swarmpy.compose import shortforms
 from swarmpy.compose.context import Context
 from swarmpy.compose.document import Node
 from swarmpy.compose.errors import ComposeError, quote
+from swarmpy.compose.keys import record
 from swarmpy.compose.readers import (
     Section,
     boolean,
-    ignored,
     integer,
     named,
     pairs,
-    record,
     sequence,
     shorthand,
     size,
@@ -107,13 +106,14 @@ def ulimit(node: Node, path: str, context: Context) -> Any:
     """Read an entry of `ulimits`: one number, or a soft and a hard limit."""
     if not isinstance(node.value, dict):
         node = Node({"soft": node, "hard": node}, node.where)
-    return record(dict.fromkeys(("soft", "hard"), integer(-1)), "soft", "hard")(node, path, context)
+    return record("services.ulimits", dict.fromkeys(("soft", "hard"), integer(-1)), "soft", "hard")(
+        node, path, context
+    )
 
 
-_secret = record(
-    {"source": string, "target": string, **ignored("uid gid mode", "set it in RUN --mount")}, "source"
-)
+_secret = record("services.build.secrets", {"source": string, "target": string}, "source")
 _long = record(
+    "services.build",
     {
         "context": lambda node, path, context: _location(string(node, path, context), context),
         **dict.fromkeys(("dockerfile", "dockerfile_inline", "target", "network"), string),
@@ -128,12 +128,7 @@ _long = record(
         "shm_size": size,
         "ssh": _ssh,
         "ulimits": named(ulimit),
-        **ignored("provenance sbom", "pushed images carry no attestations", "false"),
-        **ignored("isolation", "it applies to Windows only", "default"),
-        **ignored(
-            "privileged", "list `security.insecure` in `entitlements`, if the Engine allows it", "false"
-        ),
-    }
+    },
 )
 section = shorthand("context", _long)
 """The reader of `build`."""

@@ -10,7 +10,7 @@ from swarmpy.model.labels import canary
 KEY = "x-canary"
 OFF = "none"
 _ADVICE = "a step such as 10% or 5%:2m, without a space after the colon"
-MISPLACED = readers.refused(KEY, "move it up to the service, beside `image`")
+MISPLACED = readers.misplaced(KEY, "move it up to the service, beside `image`")
 """Refuses the key in the sections where users may expect the key.
 
 Skipping it there would roll a version out at once.

@@ -10,7 +10,7 @@ from swarmpy.compose import volumes_from
 from swarmpy.compose.context import Context
 from swarmpy.compose.errors import ComposeError, message, quote, suggest
 from swarmpy.compose.readers import Section
-from swarmpy.compose.scope import Scope
+from swarmpy.compose.scope import Scope, omit_empty
 from swarmpy.model.labels import dependencies
 from swarmpy.model.labels.registry import PREFIX
 
@@ -38,15 +38,8 @@ def resolve(services: Section, defined: Section, context: Context) -> None:
         entries = service["depends_on"] = entries.clone()
         for target, entry in _conditional(service).items():
             where = entries.at(target)
-            path = f"services.{name}.depends_on.{target}"
-            if entry.get("restart") is True:
-                context.warn(entry.at("restart"), f"{path}.restart is ignored: dependents are not restarted")
-            if entry.get("required", True) is False:
-                if target in services:
-                    subject = f"the optional dependency {quote(target)} of {quote(name)}"
-                    context.warn(where, f"{subject} is awaited like a required one")
-                else:
-                    del entries[target]
+            if target not in services and entry.get("required") is False:
+                del entries[target]
             elif target not in services:
                 advice = suggest(target, services, "define it, or set `required: false`")
                 if target in defined:
@@ -89,7 +82,7 @@ def _make_job(name: str, service: Section, context: Context) -> None:
 
 
 def label(service: Section, scope: Scope) -> dict[str, str]:
-    """Return the label for `depends_on`, merged with the one in `deploy.labels`. Raises ComposeError."""
+    """Return the labels for `depends_on`, merged with the one in `deploy.labels`. Raises ComposeError."""
     if not (entries := _conditional(service)):
         return {}
     conditions = dependencies.from_labels(service.get("deploy", {}).get("labels", {}))
@@ -102,7 +95,15 @@ def label(service: Section, scope: Scope) -> dict[str, str]:
         dependencies.parse(text)
     except ValueError as error:
         raise ComposeError(service.at("depends_on"), f"invalid depends_on: {error}") from None
-    return {dependencies.LABEL: text}
+    optional = (target for target, entry in entries.items() if entry.get("required") is False)
+    names = sorted(scope.service_name(target).lower() for target in optional)
+    return omit_empty(**{dependencies.LABEL: text, dependencies.OPTIONAL_LABEL: ",".join(names)})
+
+
+def restarted_with(service: Section, scope: Scope) -> list[str]:
+    """Return the names in the cluster of the dependencies that have `restart: true`."""
+    entries = _conditional(service).items()
+    return sorted(scope.service_name(target) for target, entry in entries if entry.get("restart"))
 
 
 def start_order(

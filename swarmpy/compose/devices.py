@@ -1,24 +1,29 @@
-"""Compose's `devices`, `device_cgroup_rules`, `privileged` and CDI reservations, as container labels."""
+"""Compose's keys for devices, GPUs and privileged mode, as container labels."""
 
+import re
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from swarmpy.compose.context import Context
 from swarmpy.compose.document import Node
 from swarmpy.compose.errors import ComposeError, quote
-from swarmpy.compose.readers import Section, is_unresolved, pairs, record, sequence, string
+from swarmpy.compose.keys import record
+from swarmpy.compose.readers import Section, is_unresolved, sequence, string
 from swarmpy.model.labels import devices
 from swarmpy.model.labels.registry import LabelError
 
-_long_device = record({"source": string, "target": string, "permissions": string}, "source")
+_long_device = record(
+    "services.devices", {"source": string, "target": string, "permissions": string}, "source"
+)
 _reservation = record(
+    "services.deploy.resources.reservations.devices",
     {
         "driver": string,
         "device_ids": sequence(string),
         "capabilities": sequence(string),
         "count": string,
-        "options": pairs(),
-    }
+    },
 )
 
 
@@ -50,18 +55,37 @@ def cgroup_rule(node: Node, path: str, context: Context) -> str:
     return text if is_unresolved(text, node, context) else _checked(devices.parse_rule, node, path, text)
 
 
-def _cdi_reservation(node: Node, path: str, context: Context) -> Section | None:
+def _nvidia_names(entry: Section, path: str) -> list[str]:
+    """Return the CDI names of the GPUs that an entry for NVIDIA's driver asks for."""
+    count = entry.get("count", "all")
+    if entry.get("device_ids"):
+        selected = entry["device_ids"]
+    elif count in ("all", "-1"):
+        selected = ["all"]
+    elif re.fullmatch(r"[0-9]{1,2}", count):
+        selected = range(int(count))
+    else:
+        raise ComposeError(
+            entry.at("count"), f"invalid value {quote(count)} for {path}.count; use all or a number"
+        )
+    return [f"nvidia.com/gpu={one}" for one in selected]
+
+
+def _cdi_reservation(node: Node, path: str, context: Context, *, is_gpu: bool = False) -> Section | None:
     entry: Section = _reservation(node, path, context)
-    if is_unresolved(entry.get("driver", ""), node, context):
+    if is_unresolved(entry.get("driver", "") + entry.get("count", ""), node, context):
         return entry
+    is_gpu |= "gpu" in entry.get("capabilities", ())
+    if entry.get("driver") == "nvidia" or (is_gpu and not entry.get("driver")):
+        if not (names := _nvidia_names(entry, path)):
+            return None
+        entry = Section(node.where, driver="cdi", device_ids=names, capabilities=["gpu"])
     if entry.get("driver") != "cdi":
         advice = "use `driver: cdi` with `device_ids` such as nvidia.com/gpu=all, or generic_resources"
         context.warn(node.where, f"{path} is ignored: {advice}")
         return None
-    if not entry.get("device_ids") or "count" in entry or entry.get("options"):
-        raise ComposeError(
-            node.where, f"{path} has driver cdi; give it `device_ids`, and no count or options"
-        )
+    if not entry.get("device_ids") or "count" in entry:
+        raise ComposeError(node.where, f"{path} has driver cdi; give it `device_ids`, and no count")
     for name in entry["device_ids"]:
         if (
             not is_unresolved(name, node, context)
@@ -74,8 +98,17 @@ def _cdi_reservation(node: Node, path: str, context: Context) -> Section | None:
 
 
 def reservations(node: Node, path: str, context: Context) -> list[Section] | None:
-    """Read `deploy.resources.reservations.devices`, without the entries of drivers other than CDI."""
+    """Read `deploy.resources.reservations.devices`, as CDI names. Unknown drivers are left out."""
     return [entry for entry in sequence(_cdi_reservation)(node, path, context) if entry] or None
+
+
+def gpus(node: Node, path: str, context: Context) -> list[Section] | None:
+    """Read `gpus`, which is `all` or a list like that of `reservations`."""
+    if not isinstance(node.value, list):
+        node = Node([Node({"count": node}, node.where)], node.where)
+    return [
+        entry for entry in sequence(partial(_cdi_reservation, is_gpu=True))(node, path, context) if entry
+    ] or None
 
 
 def container_labels(service: Section) -> dict[str, str]:
@@ -93,7 +126,11 @@ def container_labels(service: Section) -> dict[str, str]:
         raise ComposeError(section.at(error.label), str(error)) from None
     reserved = deploy.get("resources", {}).get("reservations", {}).get("devices", ())
     wanted = [devices.Device(**entry) for entry in service.get("devices", ())]
-    wanted += [devices.make_device(name) for entry in reserved for name in entry["device_ids"]]
+    wanted += [
+        devices.make_device(name)
+        for entry in (*reserved, *service.get("gpus", ()))
+        for name in entry["device_ids"]
+    ]
     try:
         request = devices.make_request(
             service.get("privileged", False), wanted, service.get("device_cgroup_rules", ())

@@ -232,8 +232,8 @@ def _network_mode(service: Section, spec: Json) -> Any:
         return [{"Target": "none"}]
     if service["network_mode"] != "host":
         return dig(spec, "TaskTemplate.Networks")
-    if service.get("networks") or service.get("ports"):
-        raise _Conflict("remove `networks` and `ports` to use the host's network")
+    if service.get("networks"):
+        raise _Conflict("remove `networks` to use the host's network")
     if any(name.startswith("net.") for name in service.get("sysctls", ())):
         raise _Conflict("remove the `net.` sysctls to use the host's network")
     return [{"Target": "host"}]

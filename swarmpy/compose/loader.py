@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from swarmpy.compose import dependencies, document, precedence, schema
+from swarmpy.compose import dependencies, document, keys, precedence, schema
 from swarmpy.compose.build import set_default_context
 from swarmpy.compose.context import (
     PROJECT_NAME,
@@ -25,7 +25,6 @@ from swarmpy.compose.merge import KINDS, merge_files, merge_included, merge_serv
 from swarmpy.compose.problems import Problems, strict
 from swarmpy.compose.project import Project
 from swarmpy.compose.readers import Section, string
-from swarmpy.model.compose_terms import UNSUPPORTED_KEYS
 
 DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 COMMIT_VARIABLE = "SWARMPY_COMMIT"
@@ -49,13 +48,14 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
     problems: Problems | None = None,
     env_syntax: EnvSyntax | None = None,
     contents: dict[str, bytes] | None = None,
+    run: str = "",
 ) -> Project:
     """Load and merge Compose files. "-" is standard input; with no files, look for a default name.
 
     Variables come from `environ`, then from `env_files` or else the `.env` beside the first file. `name` is
     the stack's name and `commit` the project's git commit, if they are known. With `problems`, a missing
     variable or file is noted there, here and in `convert`, and the caller must check for that. Loads that
-    share their `contents` read each file once.
+    share their `contents` read each file once. `run` is a service that is selected despite its profile.
     """
     provided = {COMMIT_VARIABLE: commit, **environ} if commit else environ
     context = Context(provided, interpolate=interpolate, overlay=overlay, problems=problems or strict())
@@ -72,11 +72,10 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
     parsed = [(path, _parse(path, "", context)) for path in files]
     context.project_name.value = name or _project_name(parsed, context)
     model = _load_files(parsed, context, "", ())
-    active = set(profiles) or {
-        word.strip() for word in context.variables.get("COMPOSE_PROFILES", "").split(",")
-    }
     defined = model.get("services", {})
-    model["services"] = _select_services(model, active, environ, context)
+    if run:
+        defined[run] = _for_run(defined, run)
+    model["services"] = _select_services(model, profiles, environ, context)
     inactive = [service for key, service in defined.items() if key not in model["services"]]
     _warn_of_relative_devices(model, context)
     if env_files and interpolate:
@@ -113,10 +112,27 @@ def _project_name(files: Sequence[_File], context: Context) -> str:
     return re.sub(r"[^a-z0-9_-]", "", (name or os.path.basename(context.directory)).lower()).lstrip("_-")
 
 
+def _for_run(services: Section, name: str) -> Section:
+    """Return the service without its profiles. It waits for nothing, as its stack runs already."""
+    hidden = [key for key, service in services.items() if service.get("profiles")]
+    if name not in hidden:
+        advice = suggest(name, hidden, "check the name, or deploy the stack")
+        raise ComposeError("", f"the Compose file has no service {quote(name)} behind a profile; {advice}")
+    service: Section = services[name].clone()
+    del service["profiles"]
+    if entries := service.get("depends_on"):
+        listed = {key: Section(entries.at(key), **{dependencies.LISTED_KEY: True}) for key in entries}
+        service["depends_on"] = Section(entries.where, **listed)
+    return service
+
+
 def _select_services(
-    model: Section, active: set[str], environ: Mapping[str, str], context: Context
+    model: Section, profiles: Sequence[str], environ: Mapping[str, str], context: Context
 ) -> Section:
-    """Return the services of the `active` profiles, with their env files and dependencies resolved."""
+    """Return the services of the selected profiles, with their env files and dependencies resolved."""
+    active = set(profiles) or {
+        word.strip() for word in context.variables.get("COMPOSE_PROFILES", "").split(",")
+    }
     services = Section(model.at("services"))
     for name, definition in model.get("services", {}).items():
         service = definition.clone()
@@ -139,9 +155,7 @@ def _select_services(
 def _check_image(name: str, service: Section) -> None:
     if service.get("image") or "build" in service:
         return
-    if service.get("provider"):
-        text = f"services.{name}.provider is not supported: {UNSUPPORTED_KEYS['provider']}"
-        raise ComposeError(service.at("provider"), text)
+    keys.check_service(name, service)  # a `provider` needs no image
     raise ComposeError(service.where, f"service {quote(name)} has no image; set `image` or `build`")
 
 

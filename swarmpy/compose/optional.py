@@ -1,7 +1,7 @@
 """Service keys that the daemon applies where it can: names, the platform, a route's port and the start order.
 
-They travel beside the specs, because the cluster state decides about them. Earlier versions
-ignored them whatever their value, so a value that cannot be applied is a warning.
+They travel beside the specs, because the cluster state decides about them. An application works
+without them, so a value that cannot be applied is a warning.
 """
 
 import re
@@ -16,7 +16,6 @@ from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import Scope, omit_empty
 from swarmpy.compose.service import PREDEFINED_NETWORKS, service_networks
 from swarmpy.model import platforms
-from swarmpy.model.compose_terms import SHARED_NETWORK, UNSUPPORTED_KEYS
 from swarmpy.model.labels.routes import NOT_HTTP
 from swarmpy.model.limits import MAX_ALIASES
 
@@ -48,16 +47,11 @@ def convert(project: Project, scope: Scope, specs: dict[str, Json], warnings: li
             Aliases=aliases[name][:MAX_ALIASES],
             Platform=platform,
             **inherited[name],
-            Unsupported=_unsupported(service),
+            RestartWith=dependencies.restarted_with(service, scope),
             MayComplete=not service.get("restart") and not service.get("deploy"),
             RoutePort=_only_port(service),
         )
     return result
-
-
-def _unsupported(service: Section) -> list[str]:
-    shared = [SHARED_NETWORK] if ":" in service.get("network_mode", "") else []
-    return [*shared, *(key for key in UNSUPPORTED_KEYS if service.get(key))]
 
 
 def _only_port(service: Section) -> int:

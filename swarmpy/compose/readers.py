@@ -1,6 +1,6 @@
 """Reader combinators: each checks a YAML node, interpolates it and returns its normalised value.
 
-The Compose keys themselves are declared in `schema`.
+The Compose keys themselves are declared in `keys` and `schema`.
 """
 
 import difflib
@@ -299,28 +299,6 @@ def shorthand(key: str, long: Reader) -> Reader:
     return short_or_long(lambda node, path, context: long(Node({key: node}, node.where), path, context), long)
 
 
-def ignored(keys: str, reason: str, met: str = "") -> dict[str, Reader]:
-    """Return fields for the space-separated `keys`, which have no effect and produce a warning.
-
-    An empty value asks for nothing, and those in `met` ask for what happens anyway.
-    """
-
-    def read(node: Node, path: str, context: Context) -> None:
-        if isinstance(node.value, list | dict):
-            is_set = bool(node.value)
-        else:
-            is_set = node.source.lower() not in ("", *met.split())
-        if is_set:
-            context.warn(node.where, f"{path} is ignored: {reason}")
-
-    return dict.fromkeys(keys.split(), read)
-
-
-def unused(keys: str) -> dict[str, Reader]:
-    """Return fields for the space-separated `keys`, which ask nothing of a deployment."""
-    return dict.fromkeys(keys.split(), lambda *_: None)
-
-
 def as_written(node: Node, path: str, context: Context) -> Any:
     """Read any value, without checks or interpolation."""
     if isinstance(node.value, dict):
@@ -344,10 +322,10 @@ def lenient(reader: Reader) -> Reader:
     return read
 
 
-def refused(keys: str, reason: str) -> dict[str, Reader]:
-    """Return fields for the space-separated `keys`, which are errors."""
+def misplaced(key: str, advice: str) -> dict[str, Reader]:
+    """Return the field for an extension that belongs in another section, which is an error."""
 
     def read(node: Node, path: str, _context: Context) -> None:
-        raise ComposeError(node.where, f"{path} is not supported: {reason}")
+        raise ComposeError(node.where, f"{path} is not supported: {advice}")
 
-    return dict.fromkeys(keys.split(), read)
+    return {key: read}

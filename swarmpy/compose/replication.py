@@ -8,7 +8,7 @@ from swarmpy.compose.scope import Scope
 from swarmpy.model.labels import replication
 
 KEY = "x-replicated"
-_REFUSAL = readers.refused(KEY, "move it to the volume's entry under the top-level `volumes`")[KEY]
+_REFUSAL = readers.misplaced(KEY, "move it to the volume's entry under the top-level `volumes`")[KEY]
 MISPLACED = {KEY: readers.Protective(_REFUSAL)}
 """Refuses the key in the sections where users may expect the key.
 

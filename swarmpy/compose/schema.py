@@ -1,4 +1,4 @@
-"""The Compose schema as a table of readers: every key is normalised, ignored with a warning, or refused.
+"""The readers of the Compose keys that are applied. `keys` has the state of every key.
 
 The result uses long forms and absolute paths only, and is itself a valid Compose file.
 """
@@ -8,43 +8,47 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.compose import build, canary, devices, equivalents, replication, routes, shortforms
+from swarmpy.compose import (
+    build,
+    canary,
+    container_labels,
+    devices,
+    equivalents,
+    readers,
+    replication,
+    routes,
+    shortforms,
+)
 from swarmpy.compose.context import Context
 from swarmpy.compose.dependencies import CONDITIONS, LISTED_KEY
 from swarmpy.compose.document import Node
 from swarmpy.compose.equivalents import checked, each
 from swarmpy.compose.errors import ComposeError, quote
+from swarmpy.compose.keys import record
 from swarmpy.compose.readers import (
     Protective,
     Reader,
     Section,
-    as_written,
     boolean,
     choice,
     cpus,
     duration,
-    ignored,
     integer,
     lenient,
     named,
     pairs,
     parsed,
     ratio,
-    record,
-    refused,
     sequence,
     short_or_long,
     shorthand,
     size,
     string,
-    unused,
 )
 from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, NAME_KEY
 from swarmpy.model import platforms
-from swarmpy.model.compose_terms import SHARED_NETWORK, UNSUPPORTED_KEYS
 from swarmpy.model.syntax import grammar
 
-_UNSUPPORTED = "Swarm services do not support it"
 _DNS_NAME = r"(?=.{1,253}\Z)(?:[\w-]{1,63}\.)*[\w-]{1,63}"
 _strings = sequence(string)
 _one_or_more = sequence(string, single=True)
@@ -76,13 +80,13 @@ def _restart_text(text: str) -> str:
 
 
 _long_port = record(
+    "services.ports",
     {
         "target": integer(1, 65535),
         "published": parsed(shortforms.port_range, "use a port up to 65535, or a range such as 8000-8010"),
         "protocol": choice("tcp", "udp", "sctp", fold=True),
         "mode": choice("ingress", "host"),
         "host_ip": parsed(lambda text: text and grammar.parse_host_address(text), "use an IP address"),
-        **unused("name app_protocol"),
     },
     "target",
 )
@@ -120,6 +124,7 @@ def _entrypoint(node: Node, path: str, context: Context) -> Any:
 
 
 _long_mount = record(
+    "services.volumes",
     {
         **replication.MISPLACED,
         "type": choice("volume", "bind", "tmpfs", "npipe", "cluster", "image"),
@@ -128,18 +133,15 @@ _long_mount = record(
         "read_only": boolean,
         "consistency": string,
         "bind": record(
+            "services.volumes.bind",
             {
                 "propagation": choice(*shortforms.PROPAGATIONS),
                 "create_host_path": boolean,
                 "recursive": lenient(choice("enabled", "disabled", "writable", "readonly")),
-                **ignored("selinux", _UNSUPPORTED),
-            }
+            },
         ),
-        "volume": record(
-            {"nocopy": boolean, "subpath": string, **ignored("labels", "set them on the top-level volume")}
-        ),
-        "tmpfs": record({"size": size, "mode": shortforms.file_mode}),
-        "image": record({"subpath": string}),
+        "volume": record("services.volumes.volume", {"nocopy": boolean, "subpath": string}),
+        "tmpfs": record("services.volumes.tmpfs", {"size": size, "mode": shortforms.file_mode}),
     },
     "target",
 )
@@ -163,12 +165,13 @@ def _mounts(node: Node, path: str, context: Context) -> list[Any]:
 
 
 _attachment = record(
+    "services.networks",
     {
         "aliases": _strings,
         "driver_opts": pairs(),
-        **ignored("ipv4_address ipv6_address link_local_ips mac_address", "the cluster assigns addresses"),
-        **ignored("priority gw_priority interface_name", _UNSUPPORTED),
-    }
+        "use_service_name_alias": boolean,
+        **dict.fromkeys(("ipv4_address", "ipv6_address"), lenient(string)),
+    },
 )
 
 
@@ -186,11 +189,13 @@ def _short_env_file(node: Node, path: str, context: Context) -> Section:
 _file_reference = shorthand(
     "source",
     record(
+        "services.secrets",
         {"source": string, "target": string, "uid": string, "gid": string, "mode": shortforms.file_mode},
         "source",
     ),
 )
 _rollout = record(
+    "services.deploy.update_config",
     {
         "parallelism": _count,
         "delay": duration,
@@ -199,19 +204,28 @@ _rollout = record(
         "max_failure_ratio": ratio,
         "order": choice("stop-first", "start-first"),
         **canary.MISPLACED,
-    }
+    },
 )
 _generic_resource = record(
-    {"discrete_resource_spec": record({"kind": string, "value": _count}, "kind", "value")},
+    "services.deploy.resources.reservations.generic_resources",
+    {
+        "discrete_resource_spec": record(
+            "services.deploy.resources.reservations.generic_resources.discrete_resource_spec",
+            {"kind": string, "value": _count},
+            "kind",
+            "value",
+        )
+    },
     "discrete_resource_spec",
 )
 _reservations = record(
+    "services.deploy.resources.reservations",
     {
         "cpus": cpus,
         "memory": size,
         "generic_resources": sequence(_generic_resource),
         "devices": devices.reservations,
-    }
+    },
 )
 
 
@@ -224,6 +238,7 @@ def _restart_condition(text: str) -> str:
 
 
 _deploy = record(
+    "services.deploy",
     {
         "mode": choice("replicated", "global", "replicated-job", "global-job"),
         "replicas": _count,
@@ -233,36 +248,48 @@ _deploy = record(
         "update_config": _rollout,
         "rollback_config": _rollout,
         "resources": record(
-            {"limits": record({"cpus": cpus, "memory": size, "pids": _limit}), "reservations": _reservations}
+            "services.deploy.resources",
+            {
+                "limits": record(
+                    "services.deploy.resources.limits", {"cpus": cpus, "memory": size, "pids": _limit}
+                ),
+                "reservations": _reservations,
+            },
         ),
         "restart_policy": record(
+            "services.deploy.restart_policy",
             {
                 "condition": parsed(_restart_condition, "use one of: none, on-failure, any"),
                 "delay": duration,
                 "max_attempts": _count,
                 "window": duration,
-            }
+            },
         ),
         "placement": record(
+            "services.deploy.placement",
             {
                 "constraints": _strings,
-                "preferences": sequence(record({"spread": string}, "spread")),
+                "preferences": sequence(
+                    record("services.deploy.placement.preferences", {"spread": string}, "spread")
+                ),
                 "max_replicas_per_node": _count,
-            }
+            },
         ),
-    }
+    },
 )
 _healthcheck = record(
+    "services.healthcheck",
     {
         "test": shortforms.health_test,
         "disable": boolean,
         "retries": _count,
         **dict.fromkeys(("interval", "timeout", "start_period", "start_interval"), duration),
-    }
+    },
 )
-_env_file = record({"path": _path, "required": boolean, "format": choice("raw")}, "path")
+_env_file = record("services.env_file", {"path": _path, "required": boolean, "format": choice("raw")}, "path")
 _dependency = record(
-    {"condition": choice(*CONDITIONS), "required": boolean, "restart": boolean, LISTED_KEY: boolean}
+    "services.depends_on",
+    {"condition": choice(*CONDITIONS), "required": boolean, "restart": boolean, LISTED_KEY: boolean},
 )
 
 
@@ -277,7 +304,8 @@ def _pull_policy(node: Node, path: str, context: Context) -> str | None:
     """Return a policy that a followed stack honours, and warn of any other."""
     if isinstance(node.value, str) and node.value.lower() in ("always", "missing", "if_not_present"):
         return node.value.lower()
-    ignored("pull_policy", "a deployment resolves each tag to a digest")["pull_policy"](node, path, context)
+    if node.value:
+        context.warn(node.where, f"{path} is ignored: a deployment resolves each tag to a digest")
     return None
 
 
@@ -303,7 +331,7 @@ SERVICE_FIELDS: dict[str, Reader] = {
     "build": build.section,
     "command": shortforms.command,
     "cpus": cpus,
-    "credential_spec": record({"file": string, "registry": string, **refused("config", "it is for Windows")}),
+    "credential_spec": readers.record(dict.fromkeys(("file", "registry", "config"), string)),
     "depends_on": short_or_long(_short_dependencies, named(_dependency)),
     "deploy": _deploy,
     canary.KEY: canary.steps,
@@ -314,10 +342,12 @@ SERVICE_FIELDS: dict[str, Reader] = {
     "entrypoint": _entrypoint,
     "env_file": sequence(short_or_long(_short_env_file, _env_file), single=True),
     "environment": pairs(None),
-    "extends": shorthand("service", record({"service": string, "file": _path}, "service")),
+    "extends": shorthand(
+        "service", record("services.extends", {"service": string, "file": _path}, "service")
+    ),
     "extra_hosts": shortforms.extra_hosts,
     "healthcheck": _healthcheck,
-    "logging": record({"driver": string, "options": pairs()}),
+    "logging": record("services.logging", {"driver": string, "options": pairs()}),
     "networks": _attachments,
     "oom_score_adj": integer(-1000, 1000),
     "pids_limit": _limit,
@@ -338,48 +368,41 @@ SERVICE_FIELDS: dict[str, Reader] = {
         checked(re.compile(rf"[\w.-]+(?::{_DNS_NAME})?", re.ASCII).fullmatch, "write SERVICE[:NAME]")
     ),
     "platform": lenient(parsed(lambda text: text and platforms.parse(text), "use one such as linux/amd64")),
-    **unused("attach develop"),  # they concern Compose's terminal, and its `watch`
     "external_links": _external_links,
     "pull_policy": _pull_policy,
-    **dict.fromkeys(sorted(UNSUPPORTED_KEYS.keys() - {SHARED_NETWORK}), as_written),
-    **ignored("cgroup cgroupns_mode ipc", _UNSUPPORTED, "private"),
-    **ignored("oom_kill_disable use_api_socket", _UNSUPPORTED, "false"),
-    **ignored("volume_driver", _UNSUPPORTED, "local"),
-    **ignored("cpu_count cpu_percent cpu_shares", "use deploy.resources", "0"),
-    **ignored(
-        "annotations blkio_config cgroup_parent cpu_rt_period cpu_rt_runtime cpuset domainname gpus "
-        "mac_address models pid post_start pre_stop pull_refresh_after runtime "
-        "storage_opt userns_mode uts",
-        _UNSUPPORTED,
-    ),
+    "gpus": devices.gpus,
+    **container_labels.FIELDS,
 }
-service = record(SERVICE_FIELDS)
+service = record("services", SERVICE_FIELDS)
 
 _COMMON: dict[str, Reader] = {
     "name": string,
     "labels": pairs(),
-    "external": short_or_long(boolean, record({"name": string})),
+    "external": short_or_long(boolean, record("networks.external", {"name": string})),
 }
 _DRIVER: dict[str, Reader] = {"driver": string, "driver_opts": pairs()}
-_pool = record({**dict.fromkeys(("subnet", "gateway", "ip_range"), string), "aux_addresses": pairs()})
+_pool = record(
+    "networks.ipam.config",
+    {**dict.fromkeys(("subnet", "gateway", "ip_range"), string), "aux_addresses": pairs()},
+)
 _network = record(
+    "networks",
     {
         **_COMMON,
         **_DRIVER,
         "internal": boolean,
         "attachable": boolean,
-        "ipam": record({"driver": string, "config": sequence(_pool), **ignored("options", _UNSUPPORTED)}),
+        "ipam": record("networks.ipam", {"driver": string, "config": sequence(_pool)}),
         "enable_ipv6": boolean,
-        **ignored("enable_ipv4", "every network has IPv4 addresses", "true"),
-    }
+    },
 )
 _volume = record(
+    "volumes",
     {
         **_COMMON,
         **_DRIVER,
         replication.KEY: Protective(replication.settings),
-        **ignored("spec", "cluster volumes are not supported"),
-    }
+    },
 )
 _FILE_OBJECT: dict[str, Reader] = {
     **_COMMON,
@@ -387,14 +410,9 @@ _FILE_OBJECT: dict[str, Reader] = {
     "environment": _variable,
     "template_driver": choice("golang"),
 }
-_secret = record(
-    {
-        **_FILE_OBJECT,
-        **refused("driver", "swarmpy has no secret plugins; use `file` or `environment`"),
-        **ignored("driver_opts", "swarmpy has no secret plugins"),
-    }
-)
+_secret = record("secrets", _FILE_OBJECT)
 _include = record(
+    "include",
     {
         "path": sequence(_path, single=True),
         "env_file": sequence(_path, single=True),
@@ -420,15 +438,14 @@ def _volumes(node: Node, path: str, context: Context) -> Any:
 
 
 compose_file = record(
+    "",
     {
-        "version": lambda *_: None,
         "name": string,
         "include": sequence(shorthand("path", _include)),
         "services": _services,
         "networks": named(_network),
         "volumes": _volumes,
         "secrets": named(_secret),
-        "configs": named(record({**_FILE_OBJECT, "content": string})),
-        **ignored("models", _UNSUPPORTED),
-    }
+        "configs": named(record("configs", {**_FILE_OBJECT, "content": string})),
+    },
 )

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from swarmpy.compose import canary, dependencies, devices, replication, routes
+from swarmpy.compose import canary, container_labels, dependencies, devices, replication, routes
 from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, IMAGE_LABEL, Scope, is_external, omit_empty, omit_none
@@ -88,7 +88,7 @@ def _container(service: Section, scope: Scope) -> Json:
     hosts = (entry.partition(":") for entry in service.get("extra_hosts", ()))
     return omit_empty(
         Image=service["image"],
-        Labels=scope.labels(service) | devices.container_labels(service),
+        Labels=scope.labels(service) | devices.container_labels(service) | container_labels.labels(service),
         Command=list(service.get("entrypoint", ())),
         Args=list(service.get("command", ())),
         Hostname=service.get("hostname"),
@@ -224,6 +224,7 @@ def _attachments(name: str, service: Section, scope: Scope) -> list[Json]:
     for key, attachment in service_networks(service).items():
         target = scope.name(key, scope.definition("networks", key, attachment.where))
         needs_alias = target not in PREDEFINED_NETWORKS and scope.service_name(name) != name
+        needs_alias &= attachment.get("use_service_name_alias", True)
         aliases = [*attachment.get("aliases", ()), *([name] if needs_alias else [])]
         result.append(
             omit_empty(Target=target, Aliases=aliases, DriverOpts=dict(attachment.get("driver_opts", {})))

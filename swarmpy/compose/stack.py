@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.compose import equivalents, optional, routes
+from swarmpy.compose import addresses, container_labels, equivalents, keys, optional, routes
 from swarmpy.compose.build import image_name
 from swarmpy.compose.context import read_bytes
 from swarmpy.compose.errors import ComposeError, message, quote
@@ -58,6 +58,7 @@ def convert(project: Project, namespace: str, routed: Collection[str] = ()) -> S
             networks.setdefault(key, scope.definition("networks", key, attachment.where))
     for copied in routes.copies(project.model["services"], routed):
         project.problems.add(copied)
+    addresses.check(project, stack.warnings)
     specs = dict(zip(project.model["services"], stack.services, strict=True))
     stack.optional = optional.convert(project, scope, specs, stack.warnings)
     for kind, bodies, definitions in (
@@ -99,12 +100,15 @@ def _drop_implied_update(spec: dict[str, Any], service: Section, *, is_routed: b
 
 
 def _add_service(name: str, service: Section, scope: Scope, stack: Stack) -> dict[str, Any]:
+    keys.check_service(name, service)
+    container_labels.check_namespaces(name, service)
     named = service.clone()
     named["image"] = image_name(name, service, scope.namespace)
     spec = service_spec(name, named, scope)
     stack.applied += equivalents.apply(name, service, spec, stack.warnings)
-    if service.get("network_mode") == "none" and spec["EndpointSpec"].pop("Ports", None):
-        text = f"services.{name}.ports is ignored: the service has `network_mode: none`"
+    mode = service.get("network_mode")
+    if spec["TaskTemplate"]["Networks"] == [{"Target": mode}] and spec["EndpointSpec"].pop("Ports", None):
+        text = f"services.{name}.ports is ignored: the service has `network_mode: {mode}`"
         stack.warnings.append(message(service.at("ports"), text))
     if first := stack.locations.get(f"service/{spec['Name']}"):
         raise ComposeError(

@@ -831,6 +831,13 @@ class RequestPoll(Command, frozen=True, kw_only=True, tag="request-poll"):
     redeploy: bool = False
 
 
+class RequestRun(Command, frozen=True, kw_only=True, tag="request-run"):
+    """Have the leader add `service`, a key behind a profile in the commit that runs, for `swarmpy run`."""
+
+    stack: str
+    service: str
+
+
 class RecordPoll(Command, frozen=True, kw_only=True, tag="record-poll"):
     """Record a poll that began `at`: the commit of each branch and the digest of each tag, or the error."""
 
@@ -1104,6 +1111,7 @@ AnyCommand = (
     | ChangeVariables
     | UnfollowStack
     | RequestPoll
+    | RequestRun
     | RecordPoll
     | UpdateBuild
     | SettleBuilds

@@ -2,6 +2,8 @@
 
 import re
 
+from swarmpy.model.labels.engine_options import OPTIONS
+
 _CONTAINER_KEYS = {
     "Args": "command",
     "CapabilityAdd": "cap_add",
@@ -21,9 +23,12 @@ _CONTAINER_KEYS = {
     "Labels": "labels",
     "Labels[io.swarmpy.device-cgroup-rules]": "device_cgroup_rules",
     "Labels[io.swarmpy.devices]": "devices",
+    "Labels[io.swarmpy.post-start]": "post_start",
+    "Labels[io.swarmpy.pre-stop]": "pre_stop",
     "Labels[io.swarmpy.privileged]": "privileged",
     "Labels[io.swarmpy.project-mounts]": "volumes",
     "Labels[io.swarmpy.volumes-from]": "volumes_from",
+    **{f"Labels[{option.label}]": option.key for option in OPTIONS},
     "Mounts": "volumes",
     "OomScoreAdj": "oom_score_adj",
     "OpenStdin": "stdin_open",
@@ -47,6 +52,7 @@ _SERVICE_KEYS = {
     "Labels[io.swarmpy.built]": "image",
     "Labels[io.swarmpy.canary]": "x-canary",
     "Labels[io.swarmpy.depends-on]": "depends_on",
+    "Labels[io.swarmpy.optional-dependencies]": "depends_on",
     "Labels[io.swarmpy.routes]": "x-routes",
     "Labels[io.swarmpy.start-after]": "depends_on",
     "Mode": "deploy.replicas",
@@ -70,16 +76,11 @@ _FLAGS = {
     r"--(gateway|subnet)": r"`\1` under `ipam.config`",
 }
 _COMMAND = re.compile(r"('(?:swarmpy|docker) [^']*')")
-SHARED_NETWORK = "network_mode: service:NAME"
-"""Stands for each `network_mode` that names a service or a container."""
-UNSUPPORTED_KEYS = {
-    SHARED_NETWORK: "remove it, and reach the other service by its name. For a VPN, put this service only on "
-    "a network with `internal: true` and use the VPN's service as its proxy, or run both in one container",
-    "pre_start": "make each step a service with `deploy: {mode: replicated-job}`, and name it under "
-    "`depends_on` with `condition: service_completed_successfully`",
-    "provider": "create that resource yourself, remove this service, and pass its address in a variable",
-}
-"""The service keys that an application cannot run correctly without, each with what to do instead."""
+SHARED_NETWORK_ADVICE = (
+    "remove it, and reach the other service by its name. For a VPN, put this service only on a network with "
+    "`internal: true` and use the VPN's service as its proxy, or run both in one container"
+)
+"""What to do in place of a `network_mode` that names a service or a container."""
 
 
 def key_of(kind: str, path: str) -> str:

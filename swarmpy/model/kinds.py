@@ -147,6 +147,7 @@ SERVICE: Kind[Service] = Kind(
         "held": lambda item: ("",) if item.held else (),
         "halted": lambda item: ("",) if item.halted_by else (),
         "requires": _by_requirement,
+        "temporary": lambda item: ("",) if item.view.is_temporary else (),
         "canary": _by_canary_state,
         "judged": lambda item: ("",) if (item.update or item.traffic_check) and item.view.routes else (),
         "scheduled": lambda item: () if item.runs is None else ("",),
@@ -279,7 +280,10 @@ PLACEMENT: Kind[SnapshotPlacement] = Kind(
 ACTION: Kind[Action] = Kind("action", Action, lambda item: item.id)
 FOLLOW: Kind[Follow] = Kind("follow", Follow, lambda item: item.id, redacted=("repository", "settings"))
 BUILD: Kind[Build] = Kind(
-    "build", Build, lambda item: f"{item.stack}/{item.number}", indexes={"stack": lambda item: (item.stack,)}
+    "build",
+    Build,
+    lambda item: f"{item.stack}/{item.run or item.number}",
+    indexes={"stack": lambda item: (item.stack,)},
 )
 REPLICATED_VOLUME: Kind[ReplicatedVolume] = Kind(
     "replicated-volume",

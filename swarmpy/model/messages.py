@@ -89,6 +89,8 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether the node only reports a failing health check. Otherwise it stops the container."""
     may_migrate: bool = False
     """Whether its start gets more time while it works; see `plan.agent.tasks.migration`."""
+    hooks_must_pass: bool = False
+    """Whether a failed `post_start` hook fails it. Otherwise it runs with a warning."""
 
     @property
     def name(self) -> str:

@@ -6,6 +6,7 @@ from typing import Any, Protocol
 
 import msgspec
 
+from swarmpy.model.labels.lifecycle_hooks import Hook
 from swarmpy.model.specs import LogDriver
 from swarmpy.model.streams.usage import Counters
 from swarmpy.ports.system import Instant
@@ -158,6 +159,12 @@ class Engine(Protocol):
         """Run a container's health check, and return whether it passed. The Engine does not count the result.
 
         It is not run while another runs, nor if the Engine's own is due within about `duration` seconds.
+        """
+
+    async def run_hook(self, container_id: str, hook: Hook) -> tuple[int, str]:
+        """Run a command in a container, and return its exit code and the end of its output.
+
+        Raises EngineError(conflict=True) if the container is paused or does not run.
         """
 
     async def has_image(self, image: str) -> bool:

@@ -42,8 +42,7 @@ def test_conditions_merge_with_overrides_and_the_label(load):
     ("entry", "label", "warning"),
     [
         ("- job", None, "its profile is not selected"),
-        ("db: {required: false}", "s_db:started", "awaited like a required one"),
-        ("db: {restart: true}", "s_db:started", "restart is ignored"),
+        ("db: {required: false, restart: true}", "s_db:started", ""),
     ],
 )
 def test_warnings(load, entry, label, warning):

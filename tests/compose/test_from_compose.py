@@ -72,7 +72,7 @@ def test_a_key_is_applied_and_explained_once(kept: str, key: str, path: str, exp
     ("", "tmpfs: {a: b}"), ("", "tmpfs: ['${U:?}']"), ("volumes: [/tmp]", "tmpfs: /tmp/"), ("", "group_add: ['']"),
     ("", "security_opt: [apparmor=mine]"), ("", "security_opt: [seccomp=missing]"), ("", "label_file: missing"),
     ("", "memswap_limit: 1g"), ("cpus: 1", "cpu_quota: 5000"), ("", "scale: many"), ("deploy: {replicas: 1}", "scale: 2"),
-    ("deploy: {mode: global}", "scale: 2"), ("ports: [80]", "network_mode: host"),
+    ("deploy: {mode: global}", "scale: 2"), ("networks: [default]", "network_mode: host"),
     ("deploy: {restart_policy: {delay: 1s}}", "restart: 'no'"),
 ])  # fmt: skip
 def test_a_key_that_cannot_be_applied_is_still_only_a_warning(kept: str, key: str) -> None:

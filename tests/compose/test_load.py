@@ -93,7 +93,7 @@ def test_default_file_and_standard_input(monkeypatch: pytest.MonkeyPatch) -> Non
         load([], environ={})
     write("docker-compose.yml", "name: found\n" + service(""))
     assert load([], environ={}).name == "found"
-    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(service("ipc: host").encode())))
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(service("cpuset: 1").encode())))
     assert load(["-"], environ={}).warnings[0].startswith("<stdin>:4: ")
 
 

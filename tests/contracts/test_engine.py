@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from swarmpy.model.labels.lifecycle_hooks import Hook
 from swarmpy.ports import (
     Engine,
     EngineError,
@@ -386,6 +387,19 @@ def test_an_early_check_overlaps_no_other(house: EngineHarness) -> None:
         key = await engine.create("c2", house.body("probed") | {"Healthcheck": {"Test": ["CMD", "true"]}})
         await engine.start(key)
         assert not await engine.check_health(key, 60), "the Engine's own is due before it would end"
+
+    house.run(scenario)
+
+
+def test_a_hook_runs_only_while_its_container_does(house: EngineHarness) -> None:
+    async def scenario(engine: Engine) -> None:
+        key = await launch(engine, house, "probed")
+        assert await engine.run_hook(key, Hook(command=("true",))) == (0, "")
+        assert await engine.run_hook(key, Hook(command=("false",))) == (1, "")
+        await engine.stop(key, 0)
+        with pytest.raises(EngineError) as raised:
+            await engine.run_hook(key, Hook(command=("true",)))
+        assert raised.value.conflict
 
     house.run(scenario)
 

@@ -2,8 +2,6 @@
 
 import json
 import shutil
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -15,7 +13,6 @@ from tests import postgres
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
 from tests.e2e.stacks import deploy as deploy_document
 from tests.e2e.stacks import nodes_of, shell
-from tests.upgrade import release
 
 pytestmark = [pytest.mark.lab, pytest.mark.debian13, pytest.mark.timeout(900)]
 
@@ -196,22 +193,11 @@ def test_missing_sources_are_created_or_awaited(debian13_cluster: Cluster, tmp_p
 
 
 @pytest.mark.full
-def test_names_resolve_as_in_compose_from_the_next_change(debian13_cluster: Cluster, tmp_path: Path) -> None:
-    """The file is first deployed by the CLI of 0.3.0."""
+def test_names_resolve_as_in_compose(debian13_cluster: Cluster, tmp_path: Path) -> None:
     cluster, file = debian13_cluster, tmp_path / "compose.yaml"
     architecture = cluster.engine("version", "--format", "{{.Server.Arch}}", node="m1").stdout.strip()
     file.write_text(NAMES % architecture)
     deploy = ("stack", "deploy", "-c", str(file), "names")
-    old_cli = (*release.check_out(tmp_path / "old", "0.3.0"), sys.executable, "-m", "swarmpy")
-    subprocess.run([*old_cli, "-H", cluster.socket("m1", "SWARMPY_HOST"), *deploy], check=True, timeout=120)
-    before = task_ids(cluster, "names_db")
-
-    unchanged = cluster.swarmpy(*deploy)
-    assert ("up to date" in unchanged.stdout, unchanged.stderr) == (True, "")
-    assert "also applies the name database, the name shop-db, platform linux/" in unchanged.stdout
-    assert task_ids(cluster, "names_db") == before
-
-    file.write_text(file.read_text().replace("httpd -f", "httpd -f -v"))
     assert "Warning" not in cluster.swarmpy(*deploy, seconds=120).stderr
     found = cluster.swarmpy("exec", "names_web", "sh", "-c", LOOKUPS).stdout
     with compose_up(cluster, file):

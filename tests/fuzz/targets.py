@@ -126,6 +126,8 @@ from swarmpy.model.labels import (
     dependencies,
     devices,
     disks,
+    engine_options,
+    lifecycle_hooks,
     rebalance,
     reboot,
     releases,
@@ -1344,6 +1346,15 @@ def device_settings(text: str) -> None:
         assert not devices.matches([devices.parse_pattern(text)], "/etc/x")
     for label in devices.FLAGS:
         devices.request_of({label: text})
+
+
+@target(_joined('[{"command":["a"', "]", "}", "[", ",", '"user":', '"\\u0000"', "\ud800", "host", "90"))
+def hooks_and_engine_options(text: str) -> None:
+    for hook in lifecycle_hooks.hooks_of({lifecycle_hooks.PRE_STOP: text}, lifecycle_hooks.PRE_STOP):
+        assert hook.command
+        assert "\0" not in "".join((*hook.command, hook.user))
+    for option in engine_options.options_of({one.label: text for one in engine_options.OPTIONS}):
+        assert option.reaches_node(text) or text != "host" or option.key == "domainname"
 
 
 @target(st.lists(st.text(max_size=8), max_size=5))

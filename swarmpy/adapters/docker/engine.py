@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from typing import Any
 from urllib.parse import quote
 
-from swarmpy.adapters.docker import healthchecks
+from swarmpy.adapters.docker import healthchecks, lifecycle_hooks
 from swarmpy.adapters.docker import networks as nets
 from swarmpy.adapters.docker.client import READ_TIMEOUT, DockerClient
 from swarmpy.adapters.docker.decoding import (
@@ -24,6 +24,7 @@ from swarmpy.adapters.docker.decoding import (
 )
 from swarmpy.adapters.docker.inspect_cache import InspectCache
 from swarmpy.adapters.docker.usage import counters_from_stats
+from swarmpy.model.labels.lifecycle_hooks import Hook
 from swarmpy.model.streams.usage import Counters
 from swarmpy.ports import (
     ContainerPorts,
@@ -147,6 +148,10 @@ class DockerEngine:
     async def check_health(self, container_id: str, duration: float) -> bool:
         """See `Engine.check_health`."""
         return await self._checked(healthchecks.run_early(self.client, container_id, duration))
+
+    async def run_hook(self, container_id: str, hook: Hook) -> tuple[int, str]:
+        """See `Engine.run_hook`."""
+        return await self._checked(lifecycle_hooks.run(self.client, container_id, hook))
 
     async def has_image(self, image: str) -> bool:
         """Return whether the image is present locally."""

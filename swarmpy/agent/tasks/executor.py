@@ -14,6 +14,7 @@ from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.agent.tasks.hostnames import StoredHostnames
 from swarmpy.agent.tasks.image_supply import ImageSupply
+from swarmpy.agent.tasks.lifecycle_hooks import run_pre_stop
 from swarmpy.model.streams.volumes import LocalVolume, MarkParams
 from swarmpy.plan.agent.tasks import publishing
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL, ContainerError
@@ -125,6 +126,8 @@ class TaskExecutor:
                         hook.check_start(action)
                     await self._engine.start(action.container_id)
             case Stop():
+                if action.hooks:
+                    await run_pre_stop(self._engine, action)
                 await self._engine.stop(action.container_id, action.grace)
             case Remove():
                 await self._remove(action)

@@ -35,6 +35,7 @@ from swarmpy.agent.tasks.exit_tracker import ExitTracker
 from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.agent.tasks.image_supply import ImageSupply
 from swarmpy.agent.tasks.image_volumes import ImageVolumeMonitor
+from swarmpy.agent.tasks.lifecycle_hooks import PostStartHooks
 from swarmpy.agent.tasks.listeners import ListenerMonitor
 from swarmpy.agent.tasks.readiness import ReadinessMonitor
 from swarmpy.agent.tasks.settled import SettledTasks
@@ -61,6 +62,7 @@ from swarmpy.plan.agent.tasks.model import (
     Pull,
     Remove,
     Report,
+    RunHook,
     Start,
     Stop,
     StoreHostname,
@@ -203,12 +205,18 @@ class Worker:
         self._hooks = hooks
         self._completion = CompletionMonitor(sockets, self.container_of, trigger.wake)
         self._executor = self._make_executor(sockets, volumes)
+        self._make_monitors(sockets, volumes)
+
+    def _make_monitors(self, sockets: Sockets, volumes: Volumes | None) -> None:
+        engine = self._engine
+        trigger = self._trigger
         self.readiness = ReadinessMonitor(sockets, trigger.wake, trigger.refresh)
         """Polls the sockets of starting tasks. Its `run` must be running alongside the worker's."""
         self._answers = AnswerMonitor(sockets, trigger.wake)
         self._listeners = ListenerMonitor(sockets, trigger.wake)
         self._checks = EarlyChecks(engine, sockets, trigger.wake)
         self._activity = ActivityMonitor(sockets)
+        self._post_start = PostStartHooks(engine, self._hook_ended, trigger.refresh)
         self._image_volumes = ImageVolumeMonitor(volumes, self.tasks, trigger.wake)
 
     @property
@@ -354,6 +362,7 @@ class Worker:
             self._answers.set_awaited(())
             self._listeners.set_awaited(())
             self._checks.set_awaited(())
+            self._post_start.stop()
             self._image_volumes.stop()
             tasks = [event_watcher, *(task for task, _ in self._in_flight.values())]
             for task in tasks:
@@ -539,6 +548,8 @@ class Worker:
             case Forget():
                 self._network.engine_networks.stale |= bool(self.tasks.pop(action.key).assigned.node_networks)
                 self._unsaved = True
+            case RunHook():
+                self._post_start.start(action)
             case Cancel():
                 self._in_flight[action.key][0].cancel()
             case AwaitPorts() | AwaitCheck() | AwaitAnswer() | AwaitListeners():
@@ -631,6 +642,13 @@ class Worker:
         local = self.tasks.get(key)
         if local is not None and local.status.state is TaskState.PREPARING:
             self._dispatch(Report(key, replace(local.status, message=message)))
+
+    def _hook_ended(self, action: RunHook, error: str) -> None:
+        if error:
+            self._update_task(action.key, hook_error=error)
+        else:
+            self._update_task(action.key, hooks_passed=action.number)
+        self.save_soon()
 
     def _update_task(self, key: str, **changes: object) -> None:
         local = self.tasks.get(key)

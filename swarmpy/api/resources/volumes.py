@@ -210,7 +210,7 @@ class VolumesApi:
         """Return the state once the volume's stopping tasks have ended, or have had their time for that."""
         control = self._context.control()
         state = await control.read_state()
-        graces = (task.view.container.stop_grace_period or 0 for task in stopping_users(state, name))
+        graces = (task.view.container.stop_time for task in stopping_users(state, name))
         with suppress(TimeoutError):
             async with asyncio.timeout(max(graces, default=0) / SECOND + STOP_MARGIN):
                 while stopping_users(state, name):

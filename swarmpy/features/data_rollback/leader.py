@@ -141,7 +141,7 @@ class _Rollback(Replacement):
         if self._data.phase == "reading":
             await self._enter(replace(self._data, phase="stopping"))
         tasks = halts.unstopped_tasks(self._leader.state, self._release.id)
-        grace = max((task.view.container.stop_grace_period or 0 for task in tasks), default=0)
+        grace = max((task.view.container.stop_time for task in tasks), default=0)
         try:
             async with asyncio.timeout(grace / SECOND + STOP_MARGIN):
                 await self._leader.wait_until(

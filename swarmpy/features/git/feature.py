@@ -13,6 +13,7 @@ lazy from swarmpy.api.router import Handlers
 lazy from swarmpy.features.git.agent import BuildStream, check_buildkit
 lazy from swarmpy.features.git.api.env import EnvApi
 lazy from swarmpy.features.git.api.follows import FollowsApi
+lazy from swarmpy.features.git.api.runs import RunsApi
 lazy from swarmpy.features.git.leader.deployment import Site
 lazy from swarmpy.features.git.leader.follower import Follower
 lazy from swarmpy.features.git.plan import admission, manual, shared_paths, status, variables
@@ -76,7 +77,7 @@ class Git(Feature):
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers for followed stacks."""
-        return [FollowsApi(api, self._ports), EnvApi(api, self._ports)]
+        return [FollowsApi(api, self._ports), EnvApi(api, self._ports), RunsApi(api)]
 
 
 class _Builds(AgentPart):

@@ -50,6 +50,8 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     """For a preview, the path and name of production's credentials, as in `FollowSettings.entries`."""
     erased: dict[str, str] = {}
     """While new variables are tried, the stored ones that they leave out."""
+    run: str = ""
+    """The key of a service that is loaded despite its profile. No other image than its own is built."""
     commit: str = ""
     branch: str = ""
     parent: str = ""

@@ -54,6 +54,8 @@ class _Options(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
     tty: bool = False
     no_volumes: bool = False
     hold: bool = False
+    temporary: bool = False
+    """Whether the client has just prepared a service behind a profile. An earlier run's may be outdated."""
 
 
 class OneOffsApi:
@@ -87,6 +89,8 @@ class OneOffsApi:
             name, slot = _split(state, options.service)
             service = references.service(state, name)
             fields: dict[str, Any] = msgspec.structs.asdict(options) | {"service": service.id, "slot": slot}
+            if not fields.pop("temporary") and service.view.is_temporary:
+                raise NotFound(f"service {service.name} not found")
             command = CreateOneOff(id=context.new_id(), request_id=context.request_id(request), **fields)
             await self._authorize(build_task(state.at, state, command))
             result = await context.submit(command)

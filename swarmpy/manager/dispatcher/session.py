@@ -17,6 +17,7 @@ from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.dependencies.holds import is_awaited
 from swarmpy.plan.network.gaps import NO_DUTIES, ListenerDuties, listener_duties
 from swarmpy.plan.orchestrator.health import is_left_to_leader, may_migrate
+from swarmpy.plan.releases.lifecycle_hooks import hooks_must_pass
 from swarmpy.plan.volumes import checkpoints, replicas
 from swarmpy.plan.volumes.hostnames import kept_hostname
 from swarmpy.plan.volumes.missing import expected_volumes
@@ -72,6 +73,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         expected_answers=_expected_answers(state, service, task),
         keeps_unhealthy=is_left_to_leader(state, service, task),
         may_migrate=may_migrate(state, service, task),
+        hooks_must_pass=hooks_must_pass(state, service, task),
     )
 
 

@@ -150,3 +150,5 @@ class Build(Object, frozen=True, kw_only=True, tag="build"):
     log: bytes = b""
     """The end of its output, compressed."""
     ended_at: int = 0
+    run: str = ""
+    """Set if it only adds this service, which is behind a profile, for `swarmpy run`. It has no number."""

@@ -133,7 +133,7 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     warnings: tuple[str, ...] = ()
     """The keys of a deployment's warnings; see model/warning_keys.py."""
     optional_keys: tuple[str, ...] = ()
-    """The IDs of a deployment's services and their optional Compose keys."""
+    """What version 0.8.0 recorded of Compose keys; see features/stacks/plan/shared_networks.py."""
     already_failing: tuple[tuple[str, int], ...] = ()
     """The services that were failing when it began, each with its number of healthy slots."""
     overrides: tuple[Override, ...] = ()

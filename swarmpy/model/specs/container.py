@@ -8,6 +8,7 @@ import msgspec
 from swarmpy.model.specs.base import SECOND, Int64, Spec, UInt32
 from swarmpy.model.specs.files import ConfigFile, FileReference, SecretFile
 from swarmpy.model.storage import is_system_path
+lazy from swarmpy.model.labels.lifecycle_hooks import pre_stop_timeout
 
 SYSTEM_FILES = frozenset(
     {
@@ -201,3 +202,8 @@ class ContainerSpec(Spec, frozen=True):
     def grace_seconds(self) -> float:
         """Seconds between the stop signal and SIGKILL (default 10)."""
         return self.stop_grace_period / SECOND
+
+    @property
+    def stop_time(self) -> int:
+        """The longest time (ns) from the order to stop until SIGKILL, which includes the `pre_stop` hooks."""
+        return self.stop_grace_period + int(pre_stop_timeout(self.labels, self.grace_seconds) * SECOND)

@@ -4,7 +4,7 @@ from collections.abc import Collection
 
 import msgspec
 
-from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.labels import ROUTES_LABEL, TEMPORARY_LABEL
 from swarmpy.model.specs.base import SECOND, Int64, Spec, view
 from swarmpy.model.specs.task import NetworkAttachment, TaskTemplate
 lazy from swarmpy.model.labels.devices import FLAGS
@@ -190,6 +190,11 @@ class ServiceSpec(Spec, frozen=True):
         It is Swarm's stop-first, except where routes would go unanswered and two tasks can safely overlap.
         """
         return "start-first" if self.routes and not self.may_be_exclusive(shared) else "stop-first"
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether it is a service behind a profile, which exists only while `swarmpy run` needs it."""
+        return TEMPORARY_LABEL in self.labels and self.mode.api_name == "replicated" and not self.replicas
 
     def may_be_exclusive(self, shared: Collection[str]) -> bool:
         """Return whether a task has files, devices or a host port that it may be unable to share."""

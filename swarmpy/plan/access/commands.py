@@ -147,7 +147,9 @@ def check_rolled_back(state: ClusterState, user: User, stack: str, name: str) ->
 
 
 def _own_follow(
-    state: ClusterState, user: User, command: c.ChangeVariables | c.RequestPoll | c.RecordComposeReading
+    state: ClusterState,
+    user: User,
+    command: c.ChangeVariables | c.RequestPoll | c.RequestRun | c.RecordComposeReading,
 ) -> None:
     """Check the stack or preview. What follows is deployed by the stack's own user, within its grants."""
     if command.stack not in with_previews(state, user):

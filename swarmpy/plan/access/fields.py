@@ -8,7 +8,7 @@ import posixpath
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -17,7 +17,14 @@ from swarmpy.model import databases, developer_tools
 from swarmpy.model.grants import Grant, is_in_checkout
 from swarmpy.model.images import ENGINE_REPOSITORY, repository_of
 from swarmpy.model.kinds import REGISTRY
-from swarmpy.model.labels import NAMESPACE_LABEL, dependencies, devices, snapshots
+from swarmpy.model.labels import (
+    NAMESPACE_LABEL,
+    dependencies,
+    devices,
+    engine_options,
+    lifecycle_hooks,
+    snapshots,
+)
 from swarmpy.model.labels.registry import PREFIX
 from swarmpy.model.labels.replication import declared_sizes
 from swarmpy.model.labels.routes import Route
@@ -189,6 +196,17 @@ def _privileged_mode(_subject: Subject, labels: Mapping[str, str]) -> Iterable[G
     return [Grant("privileged")] if devices.request_of(labels).needs_privilege else []
 
 
+def _hooks(label: str, _subject: Subject, labels: Mapping[str, str]) -> Iterable[Grant]:
+    return (Grant("privileged") for hook in lifecycle_hooks.hooks_of(labels, label) if hook.privileged)
+
+
+def _engine_option(
+    option: engine_options.Option, _subject: Subject, labels: Mapping[str, str]
+) -> Iterable[Grant]:
+    text = labels[option.label]
+    return [Grant("privileged")] if option.accepts(text) and option.reaches_node(text) else []
+
+
 def _replicated_volumes(subject: Subject, labels: Mapping[str, str]) -> Iterable[Grant]:
     return (Grant("volume", name) for name in declared_sizes(labels) if not subject.owner.owns_volume(name))
 
@@ -205,8 +223,11 @@ LABELS: dict[str, Rule] = {
     **_prefixed(_autoscale, "autoscale"),
     **_prefixed(_devices, "devices"),
     **_prefixed(_privileged_mode, "privileged", "device-cgroup-rules"),
+    **{label: partial(_hooks, label) for label in lifecycle_hooks.LABELS},
+    **{option.label: partial(_engine_option, option) for option in engine_options.OPTIONS},
+    dependencies.OPTIONAL_LABEL: free,
     **_prefixed(free, "docker-socket", "image", "image.platforms"),  # checked with the mount or the image
-    **_prefixed(free, "checkpoint", "may-complete", "release-snapshot"),
+    **_prefixed(free, "checkpoint", "may-complete", "release-snapshot", "temporary"),
     **_prefixed(free, "built", "built-over", "drain-delay", "listen-wait", "move-timeout", "skip-rebalance"),
     **_prefixed(free, "isolated", "leave-volume", "log-history", "project-mounts"),
     **_prefixed(_replicated_volumes, "replicated-volumes"),

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from swarmpy.model.grants import Grant
 from swarmpy.model.images import repository_of
 from swarmpy.model.kinds import REGISTRY, SERVICE
-from swarmpy.model.labels import NAMESPACE_LABEL, ROUTES_LABEL
+from swarmpy.model.labels import NAMESPACE_LABEL, ROUTES_LABEL, lifecycle_hooks
 from swarmpy.model.labels.snapshots import COMMAND_LABEL
 from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.objects import (
@@ -188,6 +188,8 @@ def _hide_commands(container: dict[str, Any], labels: dict[str, str]) -> None:
         test[1:] = ["***"] if test[1:] else []
     if COMMAND_LABEL in labels:
         labels[COMMAND_LABEL] = "***"
+    for label in container.get("Labels", {}).keys() & lifecycle_hooks.LABELS:
+        container["Labels"][label] = "***"
 
 
 def _mask_text(container: dict[str, Any], labels: dict[str, str], mask: Mask) -> None:

@@ -7,7 +7,15 @@ from collections.abc import Iterator
 from difflib import get_close_matches
 
 from swarmpy.model import images, project_mounts
-from swarmpy.model.labels import ISOLATED_LABEL, completion, dependencies, devices
+from swarmpy.model.labels import (
+    ISOLATED_LABEL,
+    TEMPORARY_LABEL,
+    completion,
+    dependencies,
+    devices,
+    engine_options,
+    lifecycle_hooks,
+)
 from swarmpy.model.labels.registry import LABELS, PREFIX
 from swarmpy.model.labels.volumes import FROM_LABEL
 from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
@@ -22,11 +30,14 @@ KNOWN = {
     **{PREFIX + name: "service" for name in LABELS},
     **dict.fromkeys((*devices.FLAGS, api_socket.LABEL, images.LABEL, images.PLATFORMS_LABEL), "container"),
     **dict.fromkeys((DRAIN_LABEL, TIMEOUT_LABEL, readiness.LABEL, AFFINITY_LABEL), "service"),
+    **dict.fromkeys((*lifecycle_hooks.LABELS, *(one.label for one in engine_options.OPTIONS)), "container"),
     project_mounts.LABEL: "container",
     FROM_LABEL: "container",
     ISOLATED_LABEL: "container",
     completion.LABEL: "service",
+    TEMPORARY_LABEL: "service",
     dependencies.ORDER_LABEL: "service",
+    dependencies.OPTIONAL_LABEL: "service",
     **dict.fromkeys((f"{PREFIX}built", f"{PREFIX}built-over"), "service"),  # set by `stack deploy --build`
 }
 """Whether each label of a spec belongs on the service or on its container."""

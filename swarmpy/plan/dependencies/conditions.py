@@ -6,8 +6,9 @@ from typing import Literal
 
 from swarmpy.model.labels import cron, dependencies
 from swarmpy.model.labels.dependencies import COMPLETED, HEALTHY, STARTED
+from swarmpy.model.labels.lifecycle_hooks import POST_START
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Service
+from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import ServiceSpec
 from swarmpy.plan.canary.status import needs_promotion
 from swarmpy.plan.lookup import needs
@@ -56,7 +57,18 @@ def describe(name: str, condition: str) -> str:
 
 
 def unmet(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
-    """Yield the name and condition of each dependency that holds the service back."""
+    """Yield the name and condition of each dependency that holds the service back.
+
+    As in Compose, an optional one does so only until it has failed.
+    """
+    optional = service.requested.view.labels.get(dependencies.OPTIONAL_LABEL, "").split(",")
+    for name, condition in _unmet(state, service):
+        other = state.service_named(name)
+        if name not in optional or _diagnose(state.at, state, service, other, condition).state == "waiting":
+            yield name, condition
+
+
+def _unmet(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
     for name, condition in conditions_of(service).items():
         other = state.service_named(name)
         if other is None or other.held or other.active_canary or _obstacle(service, other, condition):
@@ -162,11 +174,18 @@ def _count(state: ClusterState, service: Service, condition: str) -> tuple[int, 
         for task in state.tasks_of(service.id)
         if task.desired == TaskState.RUNNING
         and not task.is_canary
-        and task.status.state in (TaskState.STARTING, TaskState.RUNNING)
+        and _has_started(task)
         and not is_dirty(service, task, state.nodes.get(task.node_id))
     }
     total = min(counts.total, 1) if service.view.is_job else counts.total
     return len(started) + progress.count_finished_slots(state, service), total
+
+
+def _has_started(task: Task) -> bool:
+    """As in Compose, the start includes the `post_start` hooks."""
+    if task.status.state is TaskState.STARTING:
+        return POST_START not in task.view.container.labels
+    return task.status.state is TaskState.RUNNING
 
 
 def _diagnose(now: int, state: ClusterState, service: Service, other: Service | None, condition: str) -> Wait:

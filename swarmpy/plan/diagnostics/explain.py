@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from swarmpy.model.errors import NotFound
 from swarmpy.model.images import pushed_id
+from swarmpy.model.labels.lifecycle_hooks import PRE_STOP
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs import SECOND, endpoint_view
@@ -315,7 +316,8 @@ def _shutdown_waits(cluster_state: ClusterState, task: Task) -> tuple[list[str],
             waits.append("it goes on running if the node returns before it is replaced")
         return waits, 0
     grace = task.view.container.grace_seconds
-    return [f"stopping on node {node.hostname}, with a grace period of {grace:g} s"], 0
+    hooks = " after its pre_stop hooks" if PRE_STOP in task.view.container.labels else ""
+    return [f"stopping on node {node.hostname}, with a grace period of {grace:g} s{hooks}"], 0
 
 
 def _startup_waits(cluster_state: ClusterState, slot: Slot, task: Task) -> tuple[list[str], int]:

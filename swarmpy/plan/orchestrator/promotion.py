@@ -80,7 +80,7 @@ def stop_timeout(state: ClusterState, stopping: Iterable[Task]) -> int:
 
 
 def _extra_grace(task: Task) -> int:
-    return max(0, int(task.view.container.grace_seconds * SECOND) - 10 * SECOND)
+    return max(0, task.view.container.stop_time - 10 * SECOND)
 
 
 def _drain_time(state: ClusterState, task: Task) -> int:

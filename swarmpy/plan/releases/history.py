@@ -20,8 +20,9 @@ GROUPING_WINDOW, UNKNOWN_PROCESS_WINDOW = 30 * SECOND, 5 * SECOND
 
 
 def stack_of(service: Service) -> str:
-    """Return the name of the service's stack, or ""."""
-    return service.requested.view.labels.get(NAMESPACE_LABEL, "")
+    """Return the name of the service's stack, or "". A temporary service is in no release."""
+    view = service.requested.view
+    return "" if view.is_temporary else view.labels.get(NAMESPACE_LABEL, "")
 
 
 def service_names(state: ClusterState, stack: str) -> set[str]:

@@ -138,6 +138,8 @@ def other_writers(state: ClusterState, service: Service, name: str) -> Iterator[
     for other, volume in sharers(state.services).get(name, ()):
         if other.id == service.id or not volume.writable or other.view.is_job or not follows(state, other):
             continue
+        if other.view.is_temporary:
+            continue
         is_twin = is_same_program(_sample(state, service, 1), _sample(state, other, 1))
         if not is_twin and not spreads_on_purpose(other) and can_meet(state, service, other):
             yield other

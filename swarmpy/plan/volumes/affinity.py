@@ -137,6 +137,7 @@ def owners(state: ClusterState, service: Service | None, volume: NamedVolume) ->
         and has_one_replica(other)
         and protects_data(state, other)
         and not (other.view.is_job and volume.writable)
+        and not other.view.is_temporary
     ]
 
 

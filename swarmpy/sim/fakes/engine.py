@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
+from swarmpy.model.labels.lifecycle_hooks import Hook
 from swarmpy.model.streams.usage import Counters
 from swarmpy.ports import ContainerPorts, EngineError, EngineEvent, LogFrame, LogQuery, ObservedContainer
 from swarmpy.sim.fakes.containers import Container
@@ -104,6 +105,16 @@ class SimEngine:
             passes = application.passes_check(container) if application else is_healthy
             container.passed_early |= passes
             return passes
+
+        return await self.daemon.request(run)
+
+    async def run_hook(self, container_id: str, hook: Hook) -> tuple[int, str]:
+        """Run a command, which takes no time. Only `false` fails."""
+
+        def run() -> tuple[int, str]:
+            if self.daemon.find(container_id).state != "running":
+                raise EngineError(f"Container {container_id} is not running", conflict=True)
+            return int(hook.command == ("false",)), ""
 
         return await self.daemon.request(run)
 

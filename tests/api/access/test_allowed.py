@@ -126,6 +126,8 @@ ROUTES = {
     ("deploy", Target.STACK_OR_PREVIEW): {
         "GET /swarmpy/v1/stacks/{name}/snapshots",
         "POST /swarmpy/v1/stacks/{name}/env",
+        "POST /swarmpy/v1/stacks/{name}/runs",
+        "GET /swarmpy/v1/stacks/{name}/runs/{id}",
         "POST /swarmpy/v1/stacks/{name}/follow",  # only without options: see test_followed.py
     },
     ("deploy", Target.VOLUME): {
@@ -204,7 +206,7 @@ DEPLOYER_COMMANDS = {
     },
     Permission.OWN_IMAGE_NAME: {"record-image", "record-platforms", "untag-image"},
     Permission.OWN_STACK: {"start-clone", "start-release"},
-    Permission.OWN_FOLLOW: {"change-variables", "record-compose-reading", "request-poll"},
+    Permission.OWN_FOLLOW: {"change-variables", "record-compose-reading", "request-poll", "request-run"},
 }
 """A viewer may send none."""
 

@@ -81,7 +81,7 @@ def test_an_override_replaces_by_container_path_and_withdraws_privilege(tmp_path
 
 
 def test_a_reservation_of_another_driver_is_a_warning(tmp_path):
-    stack = stack_of(tmp_path, "deploy: {resources: {reservations: {devices: [{driver: nvidia, count: 1}]}}}")
+    stack = stack_of(tmp_path, "deploy: {resources: {reservations: {devices: [{driver: other, count: 1}]}}}")
     [warning] = stack.warnings
     assert "driver: cdi" in warning
 

@@ -94,10 +94,13 @@ class Commits(Releases):
         self.submit(c.RecordPoll(stack="s", at=self.now, heads=heads))
         return self.build(expected, stack)
 
+    def carry_out(self, build):
+        site = Site(_Leader(self), "", ADMIT_STEP, GitPorts(_Folder(), SimGit()), None)
+        asyncio.run(Deployment(site, build).run())
+
     def build(self, expected="succeeded", stack="s"):
         """Carry out the stack's last build, from the files in the folder."""
-        site = Site(_Leader(self), "", ADMIT_STEP, GitPorts(_Folder(), SimGit()), None)
-        asyncio.run(Deployment(site, status.last_build(self.state, stack)).run())
+        self.carry_out(status.last_build(self.state, stack))
         self.settle()
         for release in [item for item in self.state.releases if item.awaits_verdict]:
             self.submit(c.JudgeRelease(id=release.id, state="passed"))

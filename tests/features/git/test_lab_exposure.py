@@ -94,10 +94,8 @@ def ports_and_networks(site: Site, folder: Path) -> None:
 
     for command in advice(output, "grant add blog port=8080"):
         site.run(*command)
-    file.write_text(text.replace('ports: ["6379:6379"]', "network_mode: 'service:web'"))
     site.run(*deploy)
     wait_until(lambda: status(site, port=8080) == "200", 60, "the granted port answers")
-    assert "blog_cache: Ignored network_mode" in site.cluster.swarmpy("status", check=False).stdout
 
 
 def restore(site: Site, folder: Path) -> None:

@@ -1,7 +1,11 @@
-"""`pre_start` and `provider` are refused, except in a service that runs without them already."""
+"""Keys that a commit may not have, or only with a grant."""
 
 import pytest
+from msgspec.structs import replace
 
+from swarmpy.plan.access.view import redact_spec
+from swarmpy.plan.levels import PREVIOUS_LEVEL
+from swarmpy.state.changes import Put
 from tests.features.git.commits import commits
 
 __all__ = ["commits"]
@@ -11,16 +15,49 @@ KEYS = {"pre_start": "[{command: [migrate, $UNSET]}]", "provider": "{type: model
 
 
 @pytest.mark.parametrize("key", KEYS)
-def test_only_a_new_service_is_refused(commits, key):
-    text = f"{PLAIN}    {key}: {KEYS[key]}\n"
-    assert f"`{key}` is not supported" in commits.push(text, "failed")
-    assert not commits.state.services.rows
+def test_a_refused_key_changes_nothing(commits, key):
     commits.push(f"{PLAIN}    {key}: []\n")
     [before] = commits.state.services
-    assert f"`{key}` is skipped: it is not supported" in commits.push(text)
+    assert f"services.web.{key} is not supported" in commits.push(
+        f"{PLAIN}    {key}: {KEYS[key]}\n", "failed"
+    )
     assert [service.spec for service in commits.state.services] == [before.spec]
 
 
 def test_a_provider_is_not_told_to_set_an_image(commits):
     output = commits.push(f"{PLAIN}  db:\n    provider: {{type: cloud}}\n", "failed")
     assert "compose.yaml:5: services.db.provider is not supported" in output
+
+
+@pytest.mark.parametrize(
+    ("key", "harmless", "reaching"),
+    [
+        ("post_start", "[{command: a, user: root}]", "[{command: a}, {command: b, privileged: true}]"),
+        ("pre_stop", "[{command: a}]", "[{command: a, privileged: true}]"),
+        ("ipc", "none", "host"),
+        ("cpu_shares", "512", "4096"),
+        ("runtime", "runc", "nvidia"),
+        *((key, "''", "host") for key in ("pid", "uts", "cgroup", "userns_mode")),
+    ],
+)
+def test_a_key_that_reaches_into_the_node_needs_the_grant(commits, key, harmless, reaching):
+    commits.push(f"{PLAIN}    {key}: {harmless}\n")
+    text = f"{PLAIN}    {key}: {reaching}\n"
+    assert f"`{key}` (line 4) needs the grant privileged" in commits.push(text, "failed")
+    commits.grant("privileged")
+    commits.push(text)
+
+
+def test_a_viewer_sees_no_hook(commits):
+    commits.push(f"{PLAIN}    post_start: [{{command: login hunter2}}]\n")
+    [service] = commits.state.services
+    assert ("hunter2" in service.spec, "hunter2" in redact_spec(service.spec)) == (True, False)
+
+
+@pytest.mark.parametrize("line", ["pre_stop: [{command: a}]", "domainname: a.test"])
+def test_what_an_older_node_would_ignore_waits_for_the_upgrade(commits, line):
+    commits.push(PLAIN)
+    node = next(iter(commits.state.nodes))
+    old = replace(node, description=replace(node.description, feature_level=PREVIOUS_LEVEL))
+    commits.put(Put(old), Put(replace(commits.state.cluster, feature_level=PREVIOUS_LEVEL)))
+    assert "on every node" in commits.push(f"{PLAIN}    {line}\n", "failed")

@@ -11,8 +11,8 @@ FILE = """
 services:
   db:
     image: db:1
-    ipc: host
-    pid: host
+    cpuset: '0'
+    cgroup_parent: a
     environment: {PASSWORD: "${PW:-changeme}", VERSION: "%s"}
 """
 

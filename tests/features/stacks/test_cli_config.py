@@ -14,7 +14,7 @@ def config(text, **environment):
 
 def test_prints_utf8_in_any_locale_and_warns_on_stderr():
     done = config(
-        "services:\n  a:\n    image: x\n    hostname: zoë\n    ipc: host\n", PYTHONIOENCODING="ascii"
+        "services:\n  a:\n    image: x\n    hostname: zoë\n    cpuset: 1\n", PYTHONIOENCODING="ascii"
     )
     assert (done.returncode, "hostname: zoë" in done.stdout.decode()) == (0, True)
     assert done.stderr.count(b"Warning: ") == 1

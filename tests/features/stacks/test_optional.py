@@ -1,4 +1,4 @@
-"""The Compose keys that 0.3.0 ignored, from the file to the running tasks."""
+"""The Compose keys that depend on the cluster state, from the file to the running tasks."""
 
 import json
 import random
@@ -8,7 +8,6 @@ import pytest
 
 from swarmpy import compose
 from swarmpy.features.stacks.plan import deploy
-from swarmpy.features.stacks.plan.deploy.model import optional_key_ids
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import TaskState
@@ -25,7 +24,7 @@ SHARED = {"networks": {"proxy": {"external": True}}}
 class Stage(StackHarness):
     def __init__(self, folder, *nodes):
         super().__init__(*nodes)
-        self.file, self.known = folder / "compose.json", frozenset()
+        self.file = folder / "compose.json"
 
     def up(self, services, *, old=False, settle=True, user=None, **document):
         """Deploy the file, as 0.3.0 did if `old`. Return what the user reads."""
@@ -35,11 +34,10 @@ class Stage(StackHarness):
         optional = {} if old else msgspec.convert(loaded.optional, dict[str, deploy.OptionalKeys])
         specs = tuple((json.dumps(spec), "") for spec in loaded.services)
         networks = tuple(map(json.dumps, loaded.networks))
-        wanted = deploy.Stack("s", networks, (), specs, optional=optional, known_keys=self.known, user=user)
+        wanted = deploy.Stack("s", networks, (), specs, optional=optional, user=user)
         self.last = self.steps(wanted)
         for step in (step for step in self.last if step.command):
             self.submit(step.command)
-        self.known = frozenset(optional_key_ids(optional))
         if settle:
             self.settle()
         return "\n".join(
@@ -139,6 +137,56 @@ def test_cycle_in_labels_holds_nothing(stage):
 def test_impossible_order_is_skipped(stage, db, reason):
     assert f'"web" does not wait for "db": {reason}' in stage.up({"db": db, "web": {"depends_on": ["db"]}})
     assert stage.nodes_of("s_web")
+
+
+def needs(name, condition, **fields):
+    return {"depends_on": {name: {"condition": f"service_{condition}", **fields}}}
+
+
+def test_restart_gives_new_tasks_only_when_the_dependency_gets_them(stage):
+    services = {"db": {}, "web": needs("db", "started", restart=True), "other": needs("db", "started")}
+    stage.up(services)
+    stage.up(services | {"db": {"scale": 2}})
+    assert {step.name for step in stage.last if step.command} == {"s_db"}
+    assert "it restarts after s_db" in stage.up(services | {"db": {"image": "app:2"}})
+    assert {step.name for step in stage.last if step.restarts} == {"s_db", "s_web"}
+    stage.up(services | {"db": {"image": "app:2"}})
+    assert {step.action for step in stage.last} == {"keep"}
+
+
+@pytest.mark.parametrize("required", [True, False])
+def test_an_optional_dependency_is_awaited_until_it_fails(stage, required):
+    stage.up({"job": {}, "web": needs("job", "completed_successfully", required=required)}, settle=False)
+    [task] = stage.tasks()
+    stage.report(task, TaskState.RUNNING)
+    assert stage.named("web").held
+    stage.report(task, TaskState.FAILED, "exit 1")
+    assert bool(stage.named("web").held) == required
+
+
+HOOKED = {"post_start": [{"command": "seed"}]}
+
+
+def test_a_dependency_has_started_once_its_hooks_have_run(stage):
+    stage.up({"db": HOOKED, "web": needs("db", "started")}, settle=False)
+    [task] = stage.tasks()
+    stage.report(task, TaskState.STARTING)
+    assert stage.named("web").held
+    stage.report(task, TaskState.RUNNING)
+    assert not stage.named("web").held
+
+
+def test_a_hook_must_pass_in_a_deployment_but_not_after_a_crash(stage):
+    def newest_must_pass():
+        task = max(stage.tasks(), key=lambda one: (one.created_at, -one.status.state))
+        return build_assignment(task, stage.named("db"), stage.state).hooks_must_pass
+
+    stage.up({"db": HOOKED})
+    stage.up({"db": HOOKED | {"hostname": "new"}}, settle=False)
+    assert newest_must_pass()
+    stage.settle()
+    stage.report(stage.running(stage.named("db").id)[0], TaskState.FAILED, "exit 1")
+    assert not newest_must_pass()
 
 
 # ---------------------------------------------------------------- names
@@ -251,14 +299,10 @@ def test_published_port_of_the_proxy_is_to_be_removed(stage):
 # ---------------------------------------------------------------- files that 0.3.0 deployed
 
 
-def test_keys_apply_at_the_next_change_that_replaces_tasks(stage):
+def test_a_key_applies_whatever_deployed_the_service(stage):
     db = {"container_name": "pg"}
     stage.up({"db": db}, old=True)
-    assert "also applies the name pg" in stage.up({"db": db})
-    [task] = stage.running(stage.named("db").id)
-    stage.up({"db": db | {"scale": 2}})
-    assert task in stage.running(task.service_id)
-    stage.up({"db": db | {"image": "app:2"}})
+    stage.up({"db": db})
     assert stage.aliases("db") == {"s_default": ["db", "pg"]}
 
 
@@ -297,7 +341,7 @@ def test_no_file_is_refused_held_or_restarted(mixed, seed):
             assert item.held is None
             assert mixed.running(item.id) or not item.view.replicas
         for _ in range(2):
-            mixed.up(changed, settle=False)
+            mixed.up(changed, old=old, settle=False)
             assert {step.action for step in mixed.last} == {"keep"}
 
 

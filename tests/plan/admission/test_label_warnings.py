@@ -38,8 +38,11 @@ def test_a_label_without_effect_gets_a_warning(kind, name, advice):
 
 def test_the_known_labels_are_those_of_the_reference():
     text = (Path(__file__).parents[3] / "docs/reference/daemon.md").read_text()
-    rows = re.findall(r"^\| `(io\.swarmpy\.[a-z-]+)` \| (?!A |The |Cluster |Volume)(\w+)", text, re.MULTILINE)
-    documented = {label: "container" if place == "Container" else "service" for label, place in rows}
+    rows = re.findall(r"^\| (`io\.swarmpy\.[^|]+`) \| (?!A |The |Cluster |Volume)(\w+)", text, re.MULTILINE)
+    places = {label: place for cell, place in rows for label in re.findall(r"`([a-z.-]+)`", cell)}
+    documented = {
+        label: "container" if place == "Container" else "service" for label, place in places.items()
+    }
     automatic = {
         "image": "container",
         "image.platforms": "container",

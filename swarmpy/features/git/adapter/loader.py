@@ -18,7 +18,7 @@ from swarmpy.compose.context import EnvSyntax, display_name
 from swarmpy.compose.errors import NoComposeFile, quote
 from swarmpy.compose.problems import Problems
 from swarmpy.compose.readers import Section as Definition
-from swarmpy.compose.scope import NAME_KEY, Scope, is_external
+from swarmpy.compose.scope import IMAGE_LABEL, NAME_KEY, Scope, is_external
 from swarmpy.compose.variables import environment_of, lost_variables
 from swarmpy.features.git.adapter import build_arguments, lfs, placeholders, sources, starter
 from swarmpy.features.git.adapter.env_files import StoredEnvFiles
@@ -31,6 +31,7 @@ from swarmpy.features.stacks.cli import external
 from swarmpy.features.stacks.cli.request import describe_stack
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.grants import CHECKOUT
+from swarmpy.model.labels import TEMPORARY_LABEL
 
 DIRECTORY = CHECKOUT
 MAX_SECTIONS = 30
@@ -82,7 +83,7 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
         ]
         with problems.noted():
             placeholders.check_files(project)
-        builds = sections.builds(project.model, options.stack)
+        builds = _builds(project, options)
         names += (build.image for build in builds)
         if len(builds) > MAX_SECTIONS:
             raise compose.ComposeError("", f"it builds more than {MAX_SECTIONS} images: split the stack")
@@ -116,6 +117,17 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
     return loaded, contexts
 
 
+def _builds(project: compose.Project, options: LoadOptions) -> list[sections.Build]:
+    builds = sections.builds(project.model, options.stack)
+    if not options.run:
+        return builds
+    image = sections.image_name(options.run, project.model["services"][options.run], options.stack)
+    labels = (spec["Labels"] for spec in options.deployed.values())
+    if any(one.get(IMAGE_LABEL) == image and TEMPORARY_LABEL not in one for one in labels):
+        return []  # the run takes that service's version
+    return [build for build in builds if build.image == image]
+
+
 def _with_preview_hosts(options: LoadOptions) -> LoadOptions:
     """Add the variables of a preview's hosts. That takes a first load, whose errors the next repeats."""
     own = options.provided.get(preview_hosts.VARIABLE)
@@ -145,6 +157,7 @@ def _load_files(options: LoadOptions, env_files: StoredEnvFiles, problems: Probl
                 merges_as_compose=options.has_compose_reading,
             ),
             problems=problems,
+            run=options.run,
         )
     finally:
         env_files.report_missing(problems)  # a missing file may be the cause of another error

@@ -30,7 +30,7 @@ from swarmpy.features.git.plan.deployment import Request, image_of
 from swarmpy.features.git.port import Checkout, GitPorts, LoadOptions, Project
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.plan import deploy as stacks
-from swarmpy.features.stacks.plan.deploy.model import optional_key_ids
+from swarmpy.features.stacks.plan import temporary
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.features.stacks.plan.settings.stored import attached, differ
@@ -65,7 +65,7 @@ LOG_INTERVAL = 3.0
 WAIT_INTERVAL = 1.0
 """Seconds between checks of the release before this one."""
 MAX_RECORDED = 1000
-"""The number of variables, and of optional keys, that a release records."""
+"""The number of variables that a release records."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +116,10 @@ class Deployment:
         reporter = asyncio.create_task(self._report_progress(), name="build-log")
         try:
             async with AsyncExitStack() as holds:
-                await self._deploy(holds, slots or AsyncExitStack())
+                if self._build.run:
+                    await self._add_temporary(holds)
+                else:
+                    await self._deploy(holds, slots or AsyncExitStack())
         except Unavailable as error:
             await self._report("", error.message)
             raise
@@ -192,14 +195,43 @@ class Deployment:
                 deployment.pin_built(spec, built[canonical_name(image_of(spec))])
         await slots.aclose()
         await self._wait_for_release()
-        for name, image in built.items():
-            if self._owner.may_push(repository_of(name)):
-                await self._leader.submit_for(_caller(user), RecordImage(image=image, name=name))
+        await self._record_images(user, built)
         steps = await self._plan(user, request)
         steps = await with_hidden_files(self._site.store, self._leader.state, steps)
         steps = await with_layer_databases(self._leader.open_stream, self._leader.state, steps)
         steps = await with_snapshot(self._leader, self._leader.state, steps)
         await self._release(user, request, steps)
+
+    async def _add_temporary(self, holds: AsyncExitStack) -> None:
+        """Add the build's service to the stack for `swarmpy run`. That is no release."""
+        self._mask.keep_wording(await self._site.ports.wording(self._mask.secrets))
+        state = self._leader.state
+        user = deployment.deployer(state, self._follow)
+        name = f"{self._follow.id}_{self._build.run}"
+        self._log.say(f"Adding service {name} from commit {self._build.commit[:7]}, for this run")
+        options = LoadOptions.of(state, self._follow, self._settings, self._build.commit)
+        options = msgspec.structs.replace(options, run=self._build.run)
+        repositories = self._site.ports.repositories
+        async with repositories.check_out(self._repository, self._build.commit, options) as checkout:
+            self._project = checkout.project
+            self._mask.reveal((name, *self._project.names))
+            request = self._request()
+            await self._plan(user, request)
+            [spec] = (spec for spec in request.services if spec["Name"] == name)
+            if not temporary.with_same_image(state, self._follow.id, spec):
+                await self._pin_pulled(msgspec.structs.replace(request, services=[spec]))
+            built = await self._build_images(user, checkout, holds) if self._project.sections else {}
+        if deployment.is_built(spec, built):
+            deployment.pin_built(spec, built[canonical_name(image_of(spec))])
+        await self._record_images(user, built)
+        for step in await self._plan(user, request):
+            await self._prepare(user, step, ())
+        await self._report("deployed")
+
+    async def _record_images(self, user: User, built: dict[str, Image]) -> None:
+        for name, image in built.items():
+            if self._owner.may_push(repository_of(name)):
+                await self._leader.submit_for(_caller(user), RecordImage(image=image, name=name))
 
     def _is_stale_preview(self) -> bool:
         """Return whether a branch had gone without a commit for too long before it was first seen."""
@@ -336,7 +368,6 @@ class Deployment:
         ):
             await self._report("deployed")
             return
-        keys = optional_key_ids(request.optional)
         release = Release(
             id=random_id(self._leader.entropy.token),
             stack=self._follow.id,
@@ -347,7 +378,6 @@ class Deployment:
             atomic=True,
             steps=encoded,
             variables=request.variables if len(request.variables) <= MAX_RECORDED else None,
-            optional_keys=keys if len(keys) <= MAX_RECORDED else (),
         )
         release = attached(self._leader.state, release, self._stack_settings)
         release = await with_route_check(

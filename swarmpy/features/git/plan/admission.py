@@ -28,6 +28,8 @@ from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
 KEPT_BUILDS = 10
+RUN_RETENTION = 60 * 10**9
+"""How long (ns) the build for a run stays at least, so that its client can read the outcome."""
 MAX_SKIPPED = 10
 MAX_REASON_LENGTH = 32_000
 """Enough for a list of all that a commit lacks."""
@@ -155,7 +157,10 @@ def _unfollow(now: int, state: ClusterState, command: c.UnfollowStack) -> Admitt
 
 def _forget(state: ClusterState, follow: Follow, kept: Follow | None = None) -> list[Change]:
     """Delete the stack's builds and user, and replace its object with `kept`, if any."""
-    keys = [("build", item.id) for item in status.builds_of(state, follow.id)]
+    keys = [
+        ("build", item.id)
+        for item in (*status.builds_of(state, follow.id), *status.runs_of(state, follow.id))
+    ]
     if follow.user_id in state.users:
         keys.append(("user", follow.user_id))
     if follow.parent and follow.id in state.grants:
@@ -180,6 +185,24 @@ def _request_poll(now: int, state: ClusterState, command: c.RequestPoll) -> Admi
     origin = status.origin_of(ledger.state, ledger.state.follows[follow.id])
     ledger.apply([Put(replace(origin, requested_at=now), "poll requested")])
     return ledger.changes, c.Result(id=follow.id)
+
+
+def _request_run(now: int, state: ClusterState, command: c.RequestRun) -> Admitted:
+    """Start the build that adds a service for `swarmpy run`, or join the one that is under way."""
+    follow = _find(state, command.stack)
+    if not (follow.branch and (commit := status.running_commit(state, follow))):
+        raise FailedPrecondition(f"stack {follow.id} runs no commit: name its Compose file with -c")
+    runs = status.runs_of(state, follow.id)
+    if same := next((one for one in runs if (one.run, one.state) == (command.service, "building")), None):
+        return [], c.Result(id=same.id)
+    ended = (one for one in runs if one.state != "building")
+    old = [one for one in ended if one.run == command.service or now > one.ended_at + RUN_RETENTION]
+    if len(runs) - len(old) >= KEPT_BUILDS:
+        raise FailedPrecondition(f"stack {follow.id} has {KEPT_BUILDS} other runs: try again in a minute")
+    key = derive_id("run", follow.id, command.service, state.version)
+    build = Build(id=key, stack=follow.id, number=0, commit=commit, run=command.service)
+    changes: list[Change] = [Delete("build", one.id, "build expired") for one in old]
+    return [*changes, Put(build, "run requested")], c.Result(id=key)
 
 
 def _record_poll(now: int, state: ClusterState, command: c.RecordPoll) -> Admitted:
@@ -408,6 +431,13 @@ COMMANDS = (
     Declaration(c.ChangeVariables, _change_variables, Permission.OWN_FOLLOW, audit="stack variables changed"),
     Declaration(c.UnfollowStack, _unfollow),
     Declaration(c.RequestPoll, _request_poll, Permission.OWN_FOLLOW, audit=ROUTINE),
+    Declaration(
+        c.RequestRun,
+        _request_run,
+        Permission.OWN_FOLLOW,
+        gated="runs of a service behind a profile",
+        audit=ROUTINE,
+    ),
     Declaration(c.RecordPoll, _record_poll, audit=ROUTINE),
     Declaration(c.UpdateBuild, Compound(_update_build), audit=ROUTINE),
     Declaration(c.SettleBuilds, _settle, audit=ROUTINE),

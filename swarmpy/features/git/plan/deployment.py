@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from swarmpy.features.git.plan import manual, paths, replacements
-from swarmpy.features.stacks.plan import access
+from swarmpy.features.stacks.plan import access, temporary
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import File, FileKind, render_step
 from swarmpy.features.stacks.plan.obstacles import Obstacles
@@ -156,10 +156,12 @@ def checked_stack(
         optional=request.optional,
         user=user,
     )
-    if last := history.last_deployment(state, name):
-        stack = replace(stack, known_keys=frozenset(last.optional_keys))
     obstacles = obstacles or Obstacles(name, request.locations)
     stack = paths.resolve(state, stack, obstacles)
+    if build and build.run:
+        obstacles.check()
+        stack = temporary.narrowed(state, stack, f"{name}_{build.run}")
+        return access.prepare(state, user, stack, obstacles, built)
     stack = replace(stack, replaced_sources=replacements.sources_to_inspect(state, stack))
     try:
         stack = manual.respected(state, stack, build) if build else stack
@@ -173,7 +175,8 @@ def plan(
     state: ClusterState, stack: stacks.Stack, seed: str, survey: stacks.Survey, admit: AdmitStep
 ) -> list[stacks.Step]:
     """Return the steps of the deployment. Raises StackError."""
-    replacements.check(state, stack, survey)
+    if not stack.is_partial:
+        replacements.check(state, stack, survey)
     planner = partial(stacks.plan, state.at, state, seed=seed, survey=survey, admit=admit)
     return access.checked_plan(state, stack, planner)
 

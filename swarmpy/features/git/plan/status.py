@@ -18,8 +18,14 @@ MAX_DETAIL = 400
 
 
 def builds_of(state: ClusterState, stack: str) -> list[Build]:
-    """Return a stack's builds, oldest first."""
-    return sorted(state.indexes["build", "stack"].get(stack, {}).values(), key=lambda item: item.number)
+    """Return the builds of a stack's commits, oldest first."""
+    builds = state.indexes["build", "stack"].get(stack, {}).values()
+    return sorted((item for item in builds if not item.run), key=lambda item: item.number)
+
+
+def runs_of(state: ClusterState, stack: str) -> list[Build]:
+    """Return a stack's builds for `swarmpy run`."""
+    return [item for item in state.indexes["build", "stack"].get(stack, {}).values() if item.run]
 
 
 def last_build(state: ClusterState, stack: str) -> Build | None:

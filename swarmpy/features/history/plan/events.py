@@ -156,7 +156,11 @@ def of_release(state: ClusterState, release: Release) -> Event:
 
 def _builds(old: ClusterState, new: ClusterState) -> Iterator[Event]:
     for before, build in _changed(old.builds, new.builds):
-        if build.state == "failed" and not build.release and not (before and before.state == "failed"):
+        if (
+            build.state == "failed"
+            and not (build.release or build.run)
+            and not (before and before.state == "failed")
+        ):
             yield Event(
                 kind=BUILD,
                 subject=subjects.of_stack(build.stack),

@@ -19,6 +19,7 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 from swarmpy.client.frames import split_frames
 from swarmpy.client.outage import outlast_outage
+lazy from swarmpy.features.oneoff.cli import profiles
 
 PATH = "/swarmpy/v1/one-offs"
 POLL_INTERVAL = 0.15
@@ -36,7 +37,12 @@ def run(parsed: ParsedArgs) -> int:
     """Run a one-off command, and return its exit code."""
     options = _options(parsed)
     client = Client(parsed.host)
-    created = client.call("POST", PATH, options)
+    try:
+        created = client.call("POST", PATH, options)
+    except ApiError as error:
+        if error.status != 404 or not profiles.prepare(client, parsed):
+            raise
+        created = client.call("POST", PATH, options | {"Temporary": True})
     path = f"{PATH}/{created['id']}"
     for warning in created["warnings"]:
         warn(warning)

@@ -1,7 +1,7 @@
 """Command definition for `swarmpy run`."""
 
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
-from swarmpy.cli.parser.values import BOOL, COMMAND, ENV_VARS, STRING
+from swarmpy.cli.parser.values import BOOL, COMMAND, ENV_VARS, LIST, STRING, STRINGS
 
 GROUP = CommandGroup(
     "",
@@ -16,8 +16,15 @@ GROUP = CommandGroup(
             completes="service",
             options_first=True,
             flags=(
+                Flag(
+                    "compose-file",
+                    STRINGS,
+                    "The stack's Compose file, for a service behind a profile",
+                    short="c",
+                ),
                 Flag("entrypoint", COMMAND, 'Replace the entrypoint, or remove it with ""'),
                 Flag("env", ENV_VARS, "Set environment variables", short="e"),
+                Flag("compose-env-file", LIST, "Interpolate the Compose file with this file instead of .env"),
                 Flag("hold", BOOL, "Stop the tasks on its single-writer volumes until the command ends"),
                 Flag("interactive", BOOL, "Pass stdin to the command", short="i"),
                 Flag("no-volumes", BOOL, "Leave out the service's volumes"),

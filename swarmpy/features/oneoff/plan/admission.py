@@ -19,7 +19,7 @@ from swarmpy.plan.nodes.status import is_usable
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import SlotKey, new_task, retire, service_slots
 from swarmpy.plan.volumes.mounts import node_name, task_volumes
-from swarmpy.state.changes import Change, Put
+from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -104,6 +104,9 @@ def _advance(now: int, state: ClusterState, command: AdvanceOneOff) -> Admitted:
             updated = replace(task, one_off=replace(task.one_off, delivered=True))
         case "remove":
             updated = retire(task, now, TaskState.REMOVE)
+            if (service := state.services.get(task.source_id)) and cleanup.is_spent(state, service, task.id):
+                cause = "one-off command: remove"
+                return [Put(updated, cause), Delete("service", service.id, cause)], result
     return [Put(updated, f"one-off command: {command.step}")], result
 
 

@@ -1,11 +1,11 @@
-"""When a one-off task is removed without its client, and when its volumes are released."""
+"""When a one-off task or a temporary service is removed without its client, and when volumes are released."""
 
 from collections.abc import Iterator
 
 from swarmpy.features.oneoff.plan.volumes import holds
-from swarmpy.model.commands import AdvanceOneOff, ReleaseVolume
+from swarmpy.model.commands import AdvanceOneOff, ReleaseVolume, RemoveService
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.objects import Task
+from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.status import is_usable
 from swarmpy.plan.orchestrator.slots import is_stopped
@@ -17,16 +17,31 @@ LEASE = 60 * SECOND
 
 def has_work(state: ClusterState) -> bool:
     """Return whether anything is left of a one-off command."""
-    return bool(state.one_off_tasks() or holds(state))
+    return bool(state.one_off_tasks() or holds(state) or _temporary(state))
 
 
-def due(now: int, state: ClusterState, elected_at: int) -> Iterator[AdvanceOneOff | ReleaseVolume]:
+def _temporary(state: ClusterState) -> list[Service]:
+    return list(state.indexes["service", "temporary"].get("", {}).values())
+
+
+def is_spent(state: ClusterState, service: Service, ending: str = "") -> bool:
+    """Return whether the service is temporary, and no one-off task but `ending` is made from it."""
+    own = (task for task in state.one_off_tasks() if task.source_id == service.id and task.id != ending)
+    return service.view.is_temporary and all(task.desired == TaskState.REMOVE for task in own)
+
+
+def due(
+    now: int, state: ClusterState, elected_at: int
+) -> Iterator[AdvanceOneOff | ReleaseVolume | RemoveService]:
     """Yield the commands that are due. No client can renew without a leader, so each term extends leases."""
     for task in state.one_off_tasks():
         if task.one_off is None or task.desired == TaskState.REMOVE:
             continue
         if now >= max(task.one_off.until, elected_at + LEASE) or interruption(state, task):
             yield AdvanceOneOff(id=task.id, service=task.source_id, step="remove")
+    for service in _temporary(state):
+        if now >= max(service.updated_at, elected_at) + LEASE and is_spent(state, service):
+            yield RemoveService(service=service.id)
     for holder, volume in holds(state):
         if not _needs_hold(state, state.tasks.get(holder)):
             yield ReleaseVolume(names=(volume.name,), node_id=volume.node_id, holder=holder)

@@ -30,7 +30,7 @@ def progress(state: ClusterState, task: Task) -> Progress:
         return Progress("exited", status.err, status.exit_code)
     if status.state in TERMINAL:
         return Progress("failed", status.err or status.message)
-    if status.state == TaskState.RUNNING:
+    if status.state == TaskState.RUNNING or status.pid:  # as in Compose, it does not wait for its hooks
         return Progress("running")
     found = _before_start(state, task)
     return found._replace(message=sickness.describe(state.nodes.get(task.node_id)) or found.message)

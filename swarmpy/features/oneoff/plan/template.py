@@ -13,6 +13,8 @@ from swarmpy.model.specs import compact_json
 
 def derive(service: Service, template: str, command: CreateOneOff) -> str:
     """Return the template (JSON) for `command`, given that of a replica. Raises InvalidArgument."""
+    if not (command.args or command.entrypoint) and not service.view.is_temporary:
+        raise InvalidArgument("no command: name one after the service")
     _check(command)
     raw = json.loads(template)
     container = raw["ContainerSpec"]
@@ -39,8 +41,6 @@ def derive(service: Service, template: str, command: CreateOneOff) -> str:
 
 
 def _check(command: CreateOneOff) -> None:
-    if not (command.args or command.entrypoint):
-        raise InvalidArgument("no command: name one after the service")
     words = (*command.args, *(command.entrypoint or ()), *command.env, command.user, command.workdir)
     if any("\0" in word for word in words):
         raise InvalidArgument("the command or an option contains a NUL byte, which no process can be given")
@@ -53,7 +53,9 @@ def _check(command: CreateOneOff) -> None:
 
 
 def _set_command(container: dict[str, Any], command: CreateOneOff) -> None:
-    container |= {"Args": command.args, "TTY": command.tty, "OpenStdin": command.stdin}
+    container |= {"TTY": command.tty, "OpenStdin": command.stdin}
+    if command.args:
+        container["Args"] = command.args
     if command.entrypoint is not None:  # an empty one would select the image's
         container |= {"Command": (*command.entrypoint, *command.args), "Args": ()}
     if command.user:

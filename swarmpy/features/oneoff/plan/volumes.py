@@ -8,7 +8,7 @@ from swarmpy.model.objects import Service, Task, TaskStatus, Volume, VolumeHold
 from swarmpy.plan.nodes.status import is_usable
 from swarmpy.plan.volume_lifecycle import records
 from swarmpy.plan.volumes import replicas, restores, shared
-from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica, stays_local
+from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica, sharers, stays_local
 from swarmpy.plan.volumes.homes import find_home
 from swarmpy.plan.volumes.mounts import is_moving, new_volume, task_volumes, tasks_using
 from swarmpy.state.changes import Change, Put
@@ -63,6 +63,8 @@ def last_node(state: ClusterState, service: Service, task: Task) -> str:
 def single_writer_names(state: ClusterState, service: Service, task: Task) -> list[str]:
     """Return the volumes that the task must have to itself. A weak affinity lets a slot leave its data,
     which does not make a second writer safe, so the volumes of one slot count under any affinity.
+
+    A temporary service's file asks for it to run beside the others that mount its volumes, as a job does.
     """
     names = exclusive_volumes(state, service, task)
     is_alone = has_one_replica(service) or isinstance(task.slot_key, str)
@@ -70,6 +72,9 @@ def single_writer_names(state: ClusterState, service: Service, task: Task) -> li
     for name, volume in task_volumes(state, task, task.node_id).items():
         if volume.writable and stays_local(state, volume) and (is_alone or name not in of_next_slot):
             names.add(name)
+    if service.view.is_temporary and not (task.one_off and task.one_off.hold):
+        mounts = sharers(state.services)
+        names = {name for name in names if all(other.id == service.id for other, _ in mounts.get(name, ()))}
     return sorted(names - service.shared_names)
 
 

@@ -126,7 +126,7 @@ def _is_overdue(it: Situation, node: Node, task: Task) -> bool:
     seconds = ACK_TIMEOUT + drain_delay(service.view.labels if service else {})
     if endpoint_view(task.endpoint).routed:
         seconds += request_timeout(it.state, task)
-    seconds += task.view.container.grace_seconds + KILL_TIMEOUT
+    seconds += task.view.container.stop_time / SECOND + KILL_TIMEOUT
     return _has_lasted(it, node, task.updated_at, int(seconds * SECOND))
 
 

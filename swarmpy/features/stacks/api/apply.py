@@ -159,7 +159,7 @@ async def _wait_until_stopped(context: ApiContext, service_id: str) -> None:
     state = await control.read_state()
     started = loop.time()
     while tasks := [task for task in state.tasks_of(service_id) if holds_resources(task.status.state)]:
-        grace = max(task.view.container.stop_grace_period or 0 for task in tasks) / 1e9
+        grace = max(task.view.container.stop_time for task in tasks) / 1e9
         if (remaining := started + grace + STOP_MARGIN - loop.time()) <= 0:
             raise Unavailable(
                 f"it was removed, but its task on node {node_name(state, tasks[0].node_id)} has not stopped: "

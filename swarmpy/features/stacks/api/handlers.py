@@ -2,7 +2,6 @@
 
 import asyncio
 import posixpath
-from dataclasses import replace
 from functools import partial
 from typing import Annotated, Any, Literal
 
@@ -21,8 +20,8 @@ from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.api import nodes
 from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_as_release
 from swarmpy.features.stacks.plan import deploy as stacks
-from swarmpy.features.stacks.plan import ports, shared_networks
-from swarmpy.features.stacks.plan.deploy.model import optional_key_ids, render_step
+from swarmpy.features.stacks.plan import ports, shared_networks, temporary
+from swarmpy.features.stacks.plan.deploy.model import render_step
 from swarmpy.features.stacks.plan.settings import deployment, stored
 from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files, with_layer_databases
 from swarmpy.model.bundles import is_plain_path
@@ -52,8 +51,6 @@ MAX_BUILDS = 1000
 MAX_VARIABLES = 1000
 """A release records the names of its variables only if there are at most this many, and none is too long."""
 MAX_VARIABLE_LENGTH = 200
-MAX_OPTIONAL_KEYS = 1000
-"""A release records its services and their optional keys only if there are at most this many."""
 MAX_FOLDERS, MAX_FOLDER_LENGTH = 100, 500
 
 
@@ -87,6 +84,8 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     add_routes: tuple[str, ...] = ()
     remove_routes: tuple[str, ...] = ()
     """The values of `--route` and `--route-rm`."""
+    run: str = ""
+    """The name of a service behind a profile, which alone is added, for `swarmpy run`."""
 
 
 class StacksApi:
@@ -145,12 +144,15 @@ class StacksApi:
         stack = _stack(request.match_info["name"], params)
         state = await self._context.unfiltered_control().read_state()
         user = restricted_user()
-        with plain_errors():
-            settings = deployment.with_flags(
-                state, stack.name, params.add_routes, params.remove_routes, is_admin=user is None
-            )
-        stack = ports.without_private(state, deployment.apply(state, stack, settings, "deploy"))
-        deployment.check_routes(state, stack, params.remove_routes)
+        if params.run:
+            stack = temporary.narrowed(state, stack, params.run)
+        else:
+            with plain_errors():
+                settings = deployment.with_flags(
+                    state, stack.name, params.add_routes, params.remove_routes, is_admin=user is None
+                )
+            stack = ports.without_private(state, deployment.apply(state, stack, settings, "deploy"))
+            deployment.check_routes(state, stack, params.remove_routes)
         if user is None:
             return stack
         return access.prepare(state, user, stack, Obstacles(stack.name, params.locations), params.builds)
@@ -170,8 +172,6 @@ class StacksApi:
             control, await control.read_state(), stack, self._context.local.view().node_id
         )
         state = await host_ports.settled_state(control, [service_view(text) for text, _ in stack.services])
-        if last := history.last_deployment(state, stack.name):
-            stack = replace(stack, known_keys=frozenset(last.optional_keys))
         applied: list[stacks.Step] = []
         admit = partial(admit_step, self._context.rules())
         plan = partial(stacks.plan, state.at, state, seed=self._context.new_id(), survey=survey, admit=admit)
@@ -196,7 +196,7 @@ class StacksApi:
         return steps_response(steps, release=number, optional=True)
 
     async def _record_reading(self, name: str, params: _DeployBody) -> None:
-        if not params.read_as_compose:
+        if not params.read_as_compose or params.run:
             return
         if name not in (await self._context.control().read_state()).compose_readings:
             await self._context.submit(RecordComposeReading(stack=name))
@@ -221,11 +221,11 @@ class StacksApi:
         has_fewer = params.variables is not None and not params.variables.issuperset(
             history.variables_in_use(state, name) or ()
         )
-        has_other_modes = shared_networks.differ(state, name, _optional_keys(params))
+        has_other_modes = shared_networks.has_any(state, name)
         has_changes = (
             has_other_modes or stored.differ(state, stack.settings) or any(step.command for step in steps)
         )
-        if not (unproven or has_fewer or has_changes):
+        if stack.is_partial or not (unproven or has_fewer or has_changes):
             await apply(self._context, steps, applied)
             return None
         release = Release(
@@ -238,7 +238,6 @@ class StacksApi:
             atomic=params.atomic,
             variables=_variables(params),
             warnings=_warning_keys(state, params, steps),
-            optional_keys=_optional_keys(params),
             project_folders=_project_folders(params) if gate_is_open(state) else (),
         )
         release = stored.attached(state, release, stack.settings)
@@ -256,11 +255,6 @@ def _project_folders(params: _DeployBody) -> tuple[str, ...]:
     inside = (path for path, bind in params.binds.items() if is_plain_path(bind.project_path))
     paths = {posixpath.normpath(path) for path in inside if len(path) <= MAX_FOLDER_LENGTH}
     return tuple(sorted(paths)[:MAX_FOLDERS])
-
-
-def _optional_keys(params: _DeployBody) -> tuple[str, ...]:
-    found = optional_key_ids(params.optional)
-    return () if len(found) > MAX_OPTIONAL_KEYS else found
 
 
 def _warning_keys(state: ClusterState, params: _DeployBody, steps: list[stacks.Step]) -> tuple[str, ...]:

@@ -21,6 +21,8 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 from swarmpy.compose.problems import Problems
+from swarmpy.compose.readers import Section
+from swarmpy.compose.scope import Scope
 from swarmpy.features.routes.cli import urls
 from swarmpy.features.stacks.cli import (
     built_images,
@@ -43,7 +45,7 @@ from swarmpy.features.stacks.cli.handlers import (
 from swarmpy.features.stacks.cli.report import Step
 from swarmpy.features.stacks.cli.request import describe_stack
 from swarmpy.features.stacks.cli.warning_log import WarningLog
-from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.labels import ROUTES_LABEL, TEMPORARY_LABEL
 lazy from swarmpy.cli.credentials import auth_header
 
 IMAGE_LABEL = "com.docker.stack.image"
@@ -129,6 +131,38 @@ def _deployed(steps: list[report.Step]) -> list[report.Step]:
     return [one for one in steps if one["kind"] == "service" and one["action"] in _DEPLOYED and one["id"]]
 
 
+def add_temporary(parsed: ParsedArgs, key: str) -> None:
+    """Add the service `key`, which is behind a profile, to a deployed stack for `swarmpy run`."""
+    name = parsed.args[0]
+    client = Client(parsed.host, timeout=DEPLOY_TIMEOUT)
+    parsed.values["run"] = key
+    project, stack, record, _ = _load(client, name, parsed, [])
+    full_name = Scope(project.model, name).service_name(key)
+    existing = [item["Spec"] for item in list_stack_objects(client, name, "/services")]
+    deployed = {spec["Name"]: spec for spec in existing if TEMPORARY_LABEL not in spec["Labels"]}
+    if absent := {spec["Name"] for spec in stack.services} - {full_name, *deployed}:
+        raise CommandError(
+            f"the Compose file may be another stack's, as {min(absent)} is not deployed: name the stack's "
+            "own with -c, or deploy this one first"
+        )
+    if unset := variables.missing(client, project, stack, record["variables"], parsed):
+        lines = map(escape_control, unset.values())
+        raise CommandError("\n".join([*lines, "Set each in the environment or in .env, if only to nothing."]))
+    [spec] = stack.services = [spec for spec in stack.services if spec["Name"] == full_name]
+    service = project.model["services"][key]
+    project.model["services"] = Section(service.where, **{key: service})
+    images = {other["Labels"].get(IMAGE_LABEL) for other in deployed.values()}
+    if spec["Labels"][IMAGE_LABEL] in images:  # the daemon takes that service's version
+        service.pop("build", None)
+        parsed.values["resolve-image"] = "never"
+    parsed.values["build"] = "build" in service
+    echo(f"Adding service {full_name} from {service.where}, for this run")
+    with WarningLog(record["warnings"]) as log:
+        for warning in stack.warnings:
+            log.add(warning)
+        _submit(client, project, stack, parsed, log, record)
+
+
 def _describe_unchecked(images: list[str]) -> str:
     return (
         f"cannot look up {', '.join(images)}, so the deployed image stays even if the tag was pushed again: "
@@ -143,7 +177,7 @@ def _load(
 
     If the history cannot be read, the files' errors and warnings still come first.
     """
-    files = loading.Files(parsed, name)
+    files = loading.Files(parsed, name, parsed.get_str("run"))
     try:
         check_may_change(client, [name])
         record = releases.read_history(client, name)
@@ -156,7 +190,8 @@ def _load(
     with _all_problems() as problems:
         project = files.load(problems, files.syntax_for(client, record.get("reading", "")))
         if is_deployer := deployer.builds_as_deployer(client, project):
-            deployer.name_images(client, project, name, builds=parsed.get_bool("build"))
+            builds = parsed.get_bool("build") or bool(parsed.get_str("run"))
+            deployer.name_images(client, project, name, builds=builds)
         stack = compose.convert(project, name, routed)
     return project, stack, record, is_deployer
 
@@ -322,6 +357,7 @@ def _request(
         "RegistryAuth": auth,
         **_route_fields(parsed),
         "PruneFiles": parsed.get_bool("prune"),
+        "Run": stack.services[0]["Name"] if parsed.get_str("run") else "",
         "Recreate": parsed.get_bool("recreate"),
         "Atomic": parsed.get_bool("atomic"),
         "Message": parsed.get_str("message"),

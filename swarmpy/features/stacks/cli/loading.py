@@ -17,9 +17,10 @@ from swarmpy.features.stacks.cli.handlers import list_stack_objects
 
 
 class Files:
-    """The files that a command's flags name, for the stack `name` if it has one."""
+    """The files that a command's flags name, for the stack `name` if it has one. `run` goes to the loader."""
 
-    def __init__(self, parsed: ParsedArgs, name: str = "") -> None:
+    def __init__(self, parsed: ParsedArgs, name: str = "", run: str = "") -> None:
+        self._run = run
         self._parsed = parsed
         self._name = name
         self._paths = parsed.get_list("compose-file")
@@ -39,6 +40,7 @@ class Files:
             commit=self._commit,
             env_syntax=env_syntax,
             contents=self._contents,
+            run=self._run,
         )
 
     def syntax_for(self, client: Client, reading: str) -> EnvSyntax:

@@ -12,6 +12,7 @@ from typing import Any
 
 from swarmpy.model.images import engine_tag, pushed_id_on
 from swarmpy.model.labels import ISOLATED_LABEL
+from swarmpy.model.labels.engine_options import options_of
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import (
     ContainerSpec,
@@ -120,7 +121,17 @@ def create_body(
         "ExposedPorts": {key: {} for key in ports},
     }
     body.update({key: value for key, value in optional.items() if value})
+    _set_engine_options(body, spec)
     return body, connections
+
+
+def _set_engine_options(body: dict[str, Any], spec: ContainerSpec) -> None:
+    for option, text in options_of(spec.labels).items():
+        section, _, field = option.field.rpartition(".")
+        target = body[section] if section else body
+        target[field] = int(text) if field == "CpuShares" else text
+    if "UTSMode" in body["HostConfig"]:  # the Engine refuses a name of the container's own
+        body.pop("Hostname", None)
 
 
 def _connections(

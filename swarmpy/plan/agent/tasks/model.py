@@ -6,6 +6,7 @@ from dataclasses import dataclass
 import msgspec
 
 from swarmpy.model.labels.devices import NOTHING, Request
+from swarmpy.model.labels.lifecycle_hooks import Hook
 from swarmpy.model.messages import AssignedTask, Payload
 from swarmpy.model.objects import DeviceAccess, TaskStatus
 from swarmpy.model.streams.volumes import MarkParams
@@ -67,6 +68,9 @@ class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
     """The IDs of the containers that kept one of its volumes from being created again."""
     hostname_sources: tuple[str, ...] = ()
     """Where its hostname has been stored since this process started."""
+    hooks_passed: int = 0
+    hook_error: str = ""
+    """How the `post_start` hook after those that passed has failed."""
 
     @property
     def id(self) -> str:
@@ -224,11 +228,23 @@ class Start:
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """Stop the container, with a grace period of `grace` seconds."""
+    """Stop the container, with a grace period of `grace` seconds after its `pre_stop` hooks."""
 
     key: str
     container_id: str
     grace: float
+    hooks: tuple[Hook, ...] = ()
+    hook_timeout: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class RunHook:
+    """Run a `post_start` hook, unless it is running. `number` counts from 1."""
+
+    key: str
+    container_id: str
+    number: int
+    hook: Hook
 
 
 @dataclass(frozen=True, slots=True)
@@ -290,5 +306,5 @@ class Forget:
 
 
 EngineAction = Pull | Create | Start | Stop | Remove | InspectVolumes | StoreHostname | FindDatabases
-Wait = readiness.AwaitPorts | readiness.AwaitCheck | AwaitAnswer | AwaitListeners
+Wait = readiness.AwaitPorts | readiness.AwaitCheck | AwaitAnswer | AwaitListeners | RunHook
 Action = Report | EngineAction | Wait | Cancel | Forget

@@ -14,6 +14,7 @@ import msgspec
 from swarmpy.model import status_text
 from swarmpy.model.ids import is_engine_hostname
 from swarmpy.model.labels.devices import Request, request_of
+from swarmpy.model.labels.lifecycle_hooks import PRE_STOP, hooks_of, pre_stop_timeout
 from swarmpy.model.lifecycle import TERMINAL, UNHEALTHY, TaskState
 from swarmpy.model.limits import MAX_EXPOSED_PORTS
 from swarmpy.model.messages import AssignedTask
@@ -27,6 +28,7 @@ from swarmpy.plan.agent.tasks import (
     hostnames,
     image_volumes,
     layer_databases,
+    lifecycle_hooks,
     listeners,
     migration,
     readiness,
@@ -250,12 +252,14 @@ def _device_request(local: LocalTask) -> Request:
 
 def _stop_or_remove(now: int, local: LocalTask, container: Container) -> Action:
     if container.alive:
-        return Stop(local.id, container.id, _grace(local))
+        return _stop(local, container)
     return image_volumes.removal(now, local, container)
 
 
-def _grace(local: LocalTask) -> float:
-    return template_view(local.assigned.template).container.grace_seconds
+def _stop(local: LocalTask, container: Container) -> Stop:
+    spec = template_view(local.assigned.template).container
+    timeout = pre_stop_timeout(spec.labels, spec.grace_seconds)
+    return Stop(local.id, container.id, spec.grace_seconds, hooks_of(spec.labels, PRE_STOP), timeout)
 
 
 def _plan_terminal(now: int, local: LocalTask, container: Container | None) -> tuple[Action, ...]:
@@ -272,7 +276,7 @@ def _plan_terminal(now: int, local: LocalTask, container: Container | None) -> t
 
 def _plan_shutdown(now: int, local: LocalTask, container: Container | None) -> tuple[Action, ...]:
     if container is not None and container.alive:
-        return (Stop(local.id, container.id, _grace(local)),)
+        return (_stop(local, container),)
     if container is not None and container.state == "created":
         # The Engine may still act on an unrecorded start request from a daemon that has since died.
         return (Remove(local.id, container.id),)
@@ -520,7 +524,9 @@ def _plan_alive(
     if inspection := image_volumes.inspection(node_state, local, container):
         return (inspection,)
     if local.status.state < TaskState.RUNNING:
-        return _plan_starting(now, local, container)
+        if error := lifecycle_hooks.fatal_error(local):
+            return _plan_failure(now, local, container, error)
+        return (*lifecycle_hooks.next_hook(local, container), *_plan_starting(now, local, container))
     reports = _report_details(now, local, container, local.status.message)
     if not reports and local.assigned.counts_listeners and local.status.listeners is None and container.pid:
         return (listeners.AwaitListeners(local.id, container.id, container.pid),)
@@ -529,7 +535,7 @@ def _plan_alive(
 
 def _plan_failure(now: int, local: LocalTask, container: Container, reason: str) -> tuple[Action, ...]:
     """Stop a container that should run. Its exit is then reported with `reason`."""
-    stop = Stop(local.id, container.id, _grace(local))
+    stop = _stop(local, container)
     if local.stop_reason:
         return (stop,)
     stopping = msgspec.structs.replace(local.status, container_id=container.id)
@@ -566,7 +572,9 @@ def _plan_readiness(now: int, local: LocalTask, container: Container, warning: s
         return _plan_failure(now, local, container, verdict.error)
     if verdict.waits:
         return (*verdict.waits, *_report_starting(now, local, container, verdict.note))
-    warning = ports or verdict.note or warning
+    if note := lifecycle_hooks.describe_wait(local):
+        return _report_starting(now, local, container, note)
+    warning = local.hook_error or ports or verdict.note or warning
     status = _next_status(now, local, TaskState.RUNNING, _noted(TaskState.RUNNING, warning), container)
     return (Report(local.id, status, warning=warning),)
 

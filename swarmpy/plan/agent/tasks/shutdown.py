@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask
-from swarmpy.model.specs import endpoint_view, template_view
+from swarmpy.model.specs import SECOND, endpoint_view, template_view
 from swarmpy.plan.network import draining
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 
@@ -44,4 +44,4 @@ def deadline(tasks: Iterable[AssignedTask]) -> float:
 
 
 def _grace(task: AssignedTask) -> float:
-    return template_view(task.template).container.grace_seconds
+    return template_view(task.template).container.stop_time / SECOND

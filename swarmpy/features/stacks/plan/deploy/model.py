@@ -1,6 +1,5 @@
 """The input and output of the stack planner."""
 
-import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Literal
@@ -67,8 +66,8 @@ class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """The targets of the spec's mounts that come from those services."""
     may_complete: bool = False
     """Whether the service has neither `restart` nor `deploy`, so that it may be meant to run once."""
-    unsupported: tuple[str, ...] = ()
-    """Those of `compose_terms.UNSUPPORTED_KEYS` that the service has."""
+    restart_with: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_DEPENDENCIES)] = ()
+    """The dependencies whose new tasks give it new tasks too."""
 
     def is_native(self, architecture: str) -> bool:
         """Return whether `platform` is that of a node with this architecture."""
@@ -99,14 +98,14 @@ class Stack:
     prune: bool = False
     prune_files: bool = False
     recreate: bool = False
+    is_partial: bool = False
+    """Whether it is only added to the deployed stack, whose services and their files stay as they are."""
     declared: frozenset[str] = frozenset()
     """`KIND/NAME` of further objects that the file has, such as external ones. They are not leftovers."""
     binds: Mapping[str, Bind] = field(default_factory=dict)
     """By source."""
     optional: Mapping[str, OptionalKeys] = field(default_factory=dict)
     """By service name."""
-    known_keys: frozenset[str] = frozenset()
-    """The `optional_key_ids` of the last deployment."""
     exact_files: bool = False
     """Whether services keep the revisions of secrets and configs that they name by ID, as in a rollback."""
     user: User | None = None
@@ -182,27 +181,6 @@ class StackError(Exception):
         self.kind = kind
         self.name = name
         self.error = error
-
-
-def key_id(service: str, value: str = "") -> str:
-    """Return the short form in which a release records a service, or a value of its optional keys."""
-    return hashlib.sha256(f"{service} {value}".encode(errors="replace")).hexdigest()[:12]
-
-
-def optional_key_ids(optional: Mapping[str, OptionalKeys]) -> tuple[str, ...]:
-    """Return what a release records of the optional keys, so that the next can tell which are new."""
-    found = {
-        key_id(service, value)
-        for service, keys in optional.items()
-        for value in (
-            "",
-            keys.platform,
-            *keys.start_after,
-            *keys.unsupported,
-            *(one.name for one in keys.aliases),
-        )
-    }
-    return tuple(sorted(found))
 
 
 def render_step(step: Step) -> dict[str, Any]:

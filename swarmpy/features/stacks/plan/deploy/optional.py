@@ -1,9 +1,7 @@
-"""Applies the Compose keys that earlier versions ignored: a list under `depends_on`, `container_name`,
+"""Applies the Compose keys that depend on the cluster state: a list under `depends_on`, `container_name`,
 `links`, `platform`, `volumes_from`, and a route's port from `ports` or `expose`.
 
-Files with these keys are in use, so two rules hold for all of them. One that would refuse the service, or
-leave it without a node, is skipped with a warning. One that would be the only reason to replace tasks waits
-for the service's next change, unless the file is known to have gained it.
+One that would refuse the service, or leave it without a node, is skipped with a warning.
 """
 
 import copy
@@ -14,19 +12,17 @@ from typing import Any
 
 from swarmpy.features.stacks.plan.deploy import inherited
 from swarmpy.features.stacks.plan.deploy.draft import Draft
-from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, StackError, key_id
+from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, StackError
 from swarmpy.model import platforms
-from swarmpy.model.compose_terms import UNSUPPORTED_KEYS
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import ROUTES_LABEL, completion, dependencies
 from swarmpy.model.labels.volumes import FROM_LABEL, parse_lenders
-from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, service_view
 from swarmpy.plan import constraints
 from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.lookup.stacks import is_followed
-from swarmpy.plan.orchestrator.slots import is_template_dirty, new_task, spec_parts
+from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes import kept
 from swarmpy.plan.volumes.homes import home_node_id
 from swarmpy.plan.volumes.mounts import node_name
@@ -44,14 +40,10 @@ class _Setting:
 
     title: str
     edit: Callable[[Spec], None]
-    is_urgent: bool
-    """Whether it does not wait for another change: the service has it already, or the user has just asked."""
     obstacle: str = ""
     """Why it must be skipped, if that is known beforehand."""
     verify: Callable[[Draft, Service], str] | None = None
     """Returns why the admitted service cannot keep it, or ""."""
-    is_silent: bool = False
-    """Whether a running service does not miss it."""
 
 
 def deploy(draft: Draft, spec: Spec, old: Service | None, submit: Callable[[Spec], None]) -> None:
@@ -63,18 +55,11 @@ def deploy(draft: Draft, spec: Spec, old: Service | None, submit: Callable[[Spec
         submit(spec)
         return
     trial = _Trial(draft, spec, submit)
-    usable = [item for item in settings if not item.obstacle]
-    later = [item for item in usable if not item.is_urgent] if old else []
-    skipped = trial.apply_most([item for item in usable if item.is_urgent]) if later else None
-    if old is None or skipped is None or _replaces_tasks(draft, old):
-        later = []
-        skipped = trial.apply_most(usable)
+    skipped = trial.apply_most([item for item in settings if not item.obstacle])
     if skipped is None:
         raise trial.error
     skipped += [(item, item.obstacle) for item in settings if item.obstacle]
     draft.amend(warnings=tuple(dict.fromkeys(f"{item.title} is skipped: {why}" for item, why in skipped)))
-    if titles := dict.fromkeys(item.title for item in later if not item.is_silent):
-        draft.amend(notes=(f"the next change that replaces its tasks also applies {', '.join(titles)}",))
 
 
 class _Trial:
@@ -134,46 +119,28 @@ class _Trial:
         del self._draft.steps[self._steps :]
 
 
-def _replaces_tasks(draft: Draft, old: Service) -> bool:
-    """Return whether the last step gives the service new tasks."""
-    if (step := draft.steps[-1]).action == "keep":
-        return False
-    new = draft.state.services[step.id].requested
-    return (new.view.is_job and new.runs is None) or bool(is_template_dirty(new, *spec_parts(old.spec)))
-
-
 def _has_routes(draft: Draft) -> bool:
     return any(service_view(text).routes for text, _ in draft.stack.services)
-
-
-def _is_added(draft: Draft, view: ServiceSpec, value: str) -> bool:
-    """Return whether the file has gained the name, platform or dependency since its last deployment."""
-    known = draft.stack.known_keys
-    return key_id(view.name) in known and key_id(view.name, value) not in known
 
 
 # ---------------------------------------------------------------- start order
 
 
 def _start_order(
-    draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys
+    _draft: Draft, view: ServiceSpec, _old: Service | None, keys: OptionalKeys
 ) -> Iterator[_Setting]:
     def edit(spec: Spec) -> None:
         names = {*keys.start_after, *dependencies.predecessors(view.labels)}
         spec.setdefault("Labels", {})[dependencies.ORDER_LABEL] = ",".join(sorted(names))
 
     if keys.start_after:
-        is_present = old is not None and dependencies.ORDER_LABEL in old.view.labels
-        # It also says what is behind a route, and replaces no task. A job would run again, though.
-        is_added = any(_is_added(draft, view, name) for name in keys.start_after)
-        is_needed = is_added and _has_routes(draft) and not view.is_job
-        yield _Setting("the start order", edit, is_present or is_needed, is_silent=True)
+        yield _Setting("the start order", edit)
 
 
 # ---------------------------------------------------------------- names
 
 
-def _aliases(draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys) -> Iterator[_Setting]:
+def _aliases(draft: Draft, _view: ServiceSpec, old: Service | None, keys: OptionalKeys) -> Iterator[_Setting]:
     attachments = old.view.task_template.networks if old else ()
     present = {(item.target, alias) for item in attachments for alias in item.aliases}
     for alias in keys.aliases:
@@ -181,13 +148,12 @@ def _aliases(draft: Draft, view: ServiceSpec, old: Service | None, keys: Optiona
             continue  # the service is refused for that
         title = f"the name {alias.name}"
         edit = partial(_add_alias, alias.network, alias.name)
-        if (network.id, alias.name) in present:
-            yield _Setting(title, edit, is_urgent=True)
-            continue
         obstacle = ""
-        if is_taken(draft.state, draft.stack.name, network, alias.name):
+        if (network.id, alias.name) not in present and is_taken(
+            draft.state, draft.stack.name, network, alias.name
+        ):
             obstacle = f"a neighbour on network {network.name} already finds something else by that name"
-        yield _Setting(title, edit, _is_added(draft, view, alias.name), obstacle)
+        yield _Setting(title, edit, obstacle)
 
 
 def _add_alias(network: str, name: str, spec: Spec) -> None:
@@ -215,15 +181,14 @@ def _platform(draft: Draft, view: ServiceSpec, old: Service | None, keys: Option
         return
     old_constraints = old.view.task_template.placement.constraints if old else ()
     if present := next(filter(is_for_platform, old_constraints), ""):
-        yield _Setting(title, partial(_add_constraint, present), is_urgent=True)
+        yield _Setting(title, partial(_add_constraint, present))
         return
     nodes = [node for node in draft.state.nodes if constraints.node_matches(own, node)]
     names = [one.description.architecture for one in nodes if keys.is_native(one.description.architecture)]
     # The kernels of 32-bit machines have several names for one architecture.
     text = f"{_ARCHITECTURE}=={max(sorted(names), key=names.count, default='')}"
     obstacle = "" if names else "no node that the service may use has that architecture"
-    is_added = _is_added(draft, view, keys.platform)
-    yield _Setting(title, partial(_add_constraint, text), is_added, obstacle, _why_unplaceable)
+    yield _Setting(title, partial(_add_constraint, text), obstacle, _why_unplaceable)
 
 
 def _add_constraint(text: str, spec: Spec) -> None:
@@ -256,7 +221,6 @@ def _route_ports(
     old_routes = old.view.routes if old else ()
     before = {route.address: route for route in old_routes if not route.redirect}
     tasks = list(draft.state.tasks_of(old.id)) if old else []
-    running = any(task.status.state == TaskState.RUNNING for task in tasks)
     for route in view.routes:
         if route.port or route.redirect:
             continue
@@ -271,7 +235,7 @@ def _route_ports(
             if uses_image and len(exposed) == 1 and exposed[0] != keys.route_port:
                 obstacle = f"it is served on the image's port {exposed[0]}; add port= to choose one"
         edit = partial(_set_route_port, route.address, keys.route_port)
-        yield _Setting(title, edit, not (uses_image and running), obstacle, is_silent=True)
+        yield _Setting(title, edit, obstacle)
 
 
 def _set_route_port(address: str, port: int, spec: Spec) -> None:
@@ -304,7 +268,7 @@ def _borrowing(
             obstacle = "a global service cannot follow them to one node"
         elif not kept.applies_to(draft.state, Service(id="", name=lender, spec=text)):
             obstacle = "each task of that service has its own; give the volumes names under `volumes`"
-        yield _Setting(title, partial(_add_lender, entry), is_urgent=True, obstacle=obstacle)
+        yield _Setting(title, partial(_add_lender, entry), obstacle)
 
 
 def _why_apart(draft: Draft, view: ServiceSpec, old: Service, name: str) -> str:
@@ -349,19 +313,7 @@ def _completion(
     else:
         applies = is_followed(draft.state, draft.stack.name) or _has_routes(draft)
     if applies:
-        yield _Setting("the default for `restart`", edit, is_urgent=True)
+        yield _Setting("the default for `restart`", edit)
 
 
-def _unsupported(
-    _draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys
-) -> Iterator[_Setting]:
-    """Refuse a new service that needs an unsupported key. One that runs without it only gets a warning."""
-    for key, advice in UNSUPPORTED_KEYS.items():
-        if key not in keys.unsupported:
-            continue
-        if old is None:
-            raise StackError("service", view.name, InvalidArgument(f"`{key}` is not supported: {advice}"))
-        yield _Setting(f"`{key}`", lambda _: None, is_urgent=False, obstacle=f"it is not supported; {advice}")
-
-
-_FINDERS = (_unsupported, _completion, _start_order, _aliases, _borrowing, _platform, _route_ports)
+_FINDERS = (_completion, _start_order, _aliases, _borrowing, _platform, _route_ports)

@@ -10,7 +10,7 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
-from swarmpy.model.specs import service_view
+from swarmpy.model.specs import file_view, service_view
 from swarmpy.plan.admission.network import without_removed
 from swarmpy.plan.admission.volume import departures
 from swarmpy.plan.declaration import AdmitStep
@@ -44,7 +44,10 @@ def _plan(
     draft = Draft(now, without_removed(state), stack, seed, admit)
     for step in bound.directories:
         draft.add(step)
-    orphans = [service for service in owned(state, SERVICE, stack.name) if service.name not in names]
+    if stack.is_partial:
+        return _add(draft, state, names, bound)
+    others = (service for service in owned(state, SERVICE, stack.name) if service.name not in names)
+    orphans = [service for service in others if not service.view.is_temporary]
     if stack.prune:
         for service in orphans:
             draft.admit("service", service.name, "remove", c.RemoveService(service=service.id))
@@ -74,6 +77,19 @@ def _check_host_ports(before: ClusterState, stack: Stack) -> None:
     for spec in (service_view(text) for text, _ in stack.services):
         if error := takeover_error(before, spec):
             raise StackError("service", spec.name, error)
+
+
+def _add(draft: Draft, state: ClusterState, names: set[str], bound: binds.Resolution) -> list[Step]:
+    """Return the steps of a partial stack. A secret or config that another service uses keeps its content."""
+    others = (service.requested.view for service in state.services if service.name not in names)
+    in_use = {(file.kind, file.name) for spec in others for file in spec.task_template.container.files}
+    for spec in draft.stack.networks:
+        networks.ensure(draft, spec, state)
+    for file in draft.stack.files:
+        if (file[0], file_view(file[1]).name) not in in_use:
+            files.ensure(draft, file, names)
+    services.deploy(draft, bound.placements)
+    return draft.steps
 
 
 def _check_data_stays(before: ClusterState, draft: Draft, orphans: list[Service]) -> None:

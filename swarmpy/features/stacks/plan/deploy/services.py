@@ -195,6 +195,8 @@ def _update(draft: Draft, old: Service, spec: dict[str, Any], auth: str, placeme
         )
         raise StackError("service", old.name, Unimplemented(message))
     spec.setdefault("TaskTemplate", {})["ForceUpdate"] = old.view.task_template.force_update
+    if restarted := _restarted_dependency(draft, old.name):
+        spec["TaskTemplate"]["ForceUpdate"] += 1
     if policy_of(old.view) and policy_of(desired):
         spec["Mode"] = {"Replicated": {}}  # the file's count is only the initial one
     if any(port.host_ip for port in old.view.ports):  # a port without HostIP would otherwise keep its old one
@@ -208,7 +210,7 @@ def _update(draft: Draft, old: Service, spec: dict[str, Any], auth: str, placeme
     draft.admit("service", desired.name, "update", command)
     changed = draft.steps[-1].differences
     runs_once = not mode_of(old).rolling and old.runs is None
-    if reason := _reason_to_update(draft, old, auth, runs_once=runs_once):
+    if reason := restarted or _reason_to_update(draft, old, auth, runs_once=runs_once):
         draft.amend(notes=(reason,))
     elif not changed or (runs_once and placement and _only_follow_sources(changed, placement)):
         draft.state = before
@@ -220,6 +222,17 @@ def _update(draft: Draft, old: Service, spec: dict[str, Any], auth: str, placeme
                 f"'swarmpy service update --force {old.name}' runs it, also before a deployment"
             )
             draft.amend(notes=(note,))
+
+
+def _restarted_dependency(draft: Draft, name: str) -> str:
+    """Return a note if the deployment replaces the tasks of a dependency with `restart: true`, or ""."""
+    keys = draft.stack.optional.get(name)
+    if keys is None or not keys.restart_with:
+        return ""
+    for step in draft.steps:
+        if step.kind == "service" and step.name in keys.restart_with and step.restarts:
+            return f"it restarts after {step.name}, as `depends_on` asks"
+    return ""
 
 
 def _project_sources(draft: Draft, spec: ServiceSpec) -> list[str]:

@@ -118,7 +118,7 @@ def _admit_step(
     """Return the step's changes, or None if it has to wait. Raises ClusterError."""
     for task in (task for key in step.after for task in state.tasks_of(key)):
         if holds_resources(task.status.state) or task.desired <= TaskState.RUNNING:
-            if waited > (task.view.container.stop_grace_period or 0) + STOP_MARGIN:
+            if waited > task.view.container.stop_time + STOP_MARGIN:
                 raise Unavailable(
                     f"service {task.service_name} was removed, but its task on node "
                     f"{node_name(state, task.node_id)} has not stopped: make sure that it has before you "

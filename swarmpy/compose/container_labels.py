@@ -1,0 +1,81 @@
+"""Service keys that become container labels: the hooks, and the Engine's options such as `pid`."""
+
+import json
+import re
+from typing import Any
+
+from swarmpy.compose import keys, shortforms
+from swarmpy.compose.errors import ComposeError, quote
+from swarmpy.compose.readers import Reader, Section, boolean, lenient, pairs, parsed, sequence, string
+from swarmpy.compose.scope import omit_empty
+from swarmpy.model.compose_terms import SHARED_NETWORK_ADVICE
+from swarmpy.model.labels import lifecycle_hooks
+from swarmpy.model.labels.engine_options import OPTIONS, Option
+
+_HOOKS = {"post_start": lifecycle_hooks.POST_START, "pre_stop": lifecycle_hooks.PRE_STOP}
+_DEFAULTS = {
+    "ipc": ("private", "shareable"),
+    "cgroup": ("private",),
+    "runtime": ("runc",),
+    "cpu_shares": ("0",),
+}
+"""The values that ask for what happens anyway."""
+_JOINS = re.compile(r"(service|container):.*")
+_JOIN_ADVICE = {
+    "network_mode": SHARED_NETWORK_ADVICE,
+    "pid": "run both in one container",
+    "ipc": "run both in one container, or give both `ipc: host` and one node",
+}
+"""The keys that can name another container's namespace. Tasks share none, as each may be on any node."""
+
+
+def _option(option: Option) -> Reader:
+    def parse(text: str) -> str:
+        if text in ("", *_DEFAULTS.get(option.key, ())):
+            return ""
+        if not (option.accepts(text) or (option.key in _JOIN_ADVICE and _JOINS.fullmatch(text))):
+            raise ValueError(text)
+        return text
+
+    return lenient(parsed(parse, option.advice))
+
+
+_HOOK_FIELDS = {
+    "command": shortforms.command,
+    "user": string,
+    "privileged": boolean,
+    "working_dir": string,
+    "environment": pairs(None),
+}
+FIELDS: dict[str, Reader] = {
+    **{key: sequence(keys.record(f"services.{key}", _HOOK_FIELDS, "command")) for key in _HOOKS},
+    **{option.key: _option(option) for option in OPTIONS},
+}
+
+
+def check_namespaces(name: str, service: Section) -> None:
+    """Raise ComposeError if the service asks for a namespace of another container."""
+    for key, advice in _JOIN_ADVICE.items():
+        if _JOINS.fullmatch(service.get(key, "")):
+            text = f"services.{name}.{key} {quote(service[key])} is not supported: {advice}"
+            raise ComposeError(service.at(key), text)
+
+
+def labels(service: Section) -> dict[str, str]:
+    """Return the labels that the service's keys stand for. Raises ComposeError."""
+    found = {option.label: service[option.key] for option in OPTIONS if service.get(option.key)}
+    for key, label in _HOOKS.items():
+        if not service.get(key):
+            continue
+        found[label] = json.dumps(list(map(_hook, service[key])), separators=(",", ":"), sort_keys=True)
+        try:
+            lifecycle_hooks.parse(found[label])
+        except ValueError as error:
+            raise ComposeError(service.at(key), f"invalid {key}: {error}") from None
+    return found
+
+
+def _hook(hook: Section) -> dict[str, Any]:
+    """As in Compose, a variable without a value is not set."""
+    values = {name: value for name, value in hook.get("environment", {}).items() if value is not None}
+    return omit_empty(**hook | {"environment": values})
