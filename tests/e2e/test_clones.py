@@ -263,7 +263,7 @@ def wait_for_wordpress(site):
 
 @pytest.fixture(scope="module")
 def blog(tmp_path_factory):
-    with new_lab("clone-wordpress", workers=0) as cluster:
+    with new_lab("clone-wp", workers=0) as cluster:
         yield Blog(cluster, tmp_path_factory.mktemp("home"))
 
 
