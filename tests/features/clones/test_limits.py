@@ -156,6 +156,7 @@ BY_HAND = {
     "io.swarmpy.privileged": lambda _s, _t, container: container["Labels"].update(
         {"io.swarmpy.privileged": "true"}
     ),
+    "io.swarmpy.pid": lambda _spec, _task, container: container["Labels"].update({"io.swarmpy.pid": "host"}),
     "Seccomp": lambda _s, _t, container: container.update(Privileges={"Seccomp": {"Mode": "unconfined"}}),
     "reach only each other": lambda _spec, _task, container: container["Labels"].pop(ISOLATED_LABEL),
     "default network": lambda _spec, task, _container: task.pop("Networks"),

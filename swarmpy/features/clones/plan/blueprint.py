@@ -43,7 +43,8 @@ class Original:
 
 def present(state: ClusterState, stack: str) -> Original:
     """Return what a stack runs now, without a canary or an update that waits. Raises NotFound."""
-    services = sorted(Owner(state, stack).own_services, key=lambda one: one.name)
+    deployed = (one for one in Owner(state, stack).own_services if not one.view.is_temporary)
+    services = sorted(deployed, key=lambda one: one.name)
     if not services:
         raise NotFound(f"stack {stack} not found: see 'swarmpy stack ls'")
     return Original(

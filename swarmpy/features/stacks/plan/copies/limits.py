@@ -31,6 +31,8 @@ SCALING_LABELS = (autoscale.LABEL, canary.LABEL, replication.LABEL)
 _ESCAPING_CAPABILITIES = frozenset(
     {"ALL", "BPF", "DAC_READ_SEARCH", "NET_ADMIN", "SYS_ADMIN", "SYS_BOOT", "SYS_MODULE", "SYS_RAWIO"}
 )
+_PRIORITIES = ("OomScoreAdj", "[io.swarmpy.cpu-shares]")
+"""The fields that need the grant `privileged` only because they put a task before its neighbours."""
 _HARMLESS_TREES = ("/etc/ssl", "/usr/share")
 """The parts of a node's system that have neither a socket nor any stack's data."""
 
@@ -107,7 +109,7 @@ def _powers(spec: ServiceSpec) -> Iterator[str]:
         kind, value = need.grant.kind, need.grant.value
         if kind == "capability" and value in _ESCAPING_CAPABILITIES:
             yield f"a service cannot have the capability {value}, which could reach its node: {advice}"
-        elif kind in ("privileged", "device") and not need.field.endswith("OomScoreAdj"):
+        elif kind in ("privileged", "device") and not need.field.endswith(_PRIORITIES):
             yield f"a service cannot have {need.field}, which could reach its node: {advice}"
 
 

@@ -62,7 +62,7 @@ def take_original_name(original: str, copy: str, spec: Json) -> None:
 
 def await_own_services(labels: dict[str, str], names: Mapping[str, str]) -> None:
     """Rename a service's dependencies. The keys of `names` are in lower case."""
-    for key in labels.keys() & {dependencies.LABEL, dependencies.ORDER_LABEL}:
+    for key in labels.keys() & {dependencies.LABEL, dependencies.ORDER_LABEL, dependencies.OPTIONAL_LABEL}:
         entries = (entry.strip().partition(":") for entry in labels[key].split(","))
         labels[key] = ",".join(names.get(name.lower(), name) + colon + rest for name, colon, rest in entries)
 
