@@ -1,5 +1,6 @@
 """Handler for `swarmpy stack clone`."""
 
+import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -33,6 +34,7 @@ def clone(parsed: ParsedArgs) -> int:
     report.print_warnings(None, result["steps"], WarningLog())
     report.print_steps(result["steps"])
     echo_lines(map(escape_control, _describe(source, target, result)))
+    sys.stdout.flush()  # a pipe must get the password even if the wait is killed
     if parsed.get_bool("detach"):
         return 0
     release, _ = releases.wait(client, target, result["release"], quiet=quiet)
