@@ -38,7 +38,8 @@ class Nodes:
     @asynccontextmanager
     async def granted(self, grant):
         up, down = asyncio.Queue(4), asyncio.Queue(4)
-        relay = asyncio.create_task(self.worker.gateway.relay(End(down, up)))
+        gateway = make_restic(self.directory / "worker", "w1").gateway  # an agent makes one for each call
+        relay = asyncio.create_task(gateway.relay(End(down, up)))
         try:
             async with self.manager.gateway.serve(End(up, down), [grant]) as (self.access,):
                 yield self.access.repository

@@ -26,7 +26,7 @@ from swarmpy.features.snapshots.adapter.restic.process import (
     read_line,
     run,
 )
-from swarmpy.features.snapshots.adapter.restic.relay import Clients
+from swarmpy.features.snapshots.adapter.restic.relay import abort_if_refused
 from swarmpy.features.snapshots.adapter.scripts import run_script, script
 from swarmpy.features.snapshots.port.gateway import Gateway
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, ResticError, Saved, StoredFile
@@ -182,8 +182,7 @@ class ResticCommands:
         self._store = store
         self._cache = cache
         self._node_id = node_id
-        self._clients = Clients()
-        self.gateway: Gateway = RcloneGateway(self, cache, store, self._clients)
+        self.gateway: Gateway = RcloneGateway(self, cache, store)
 
     def in_cluster(self, control: Callable[[], Control]) -> ResticCommands:
         """Return a restic that also reaches the built-in repository."""
@@ -472,7 +471,7 @@ class ResticCommands:
             run(served, self._cache, command, name=name, **options) as restic,
         ):
             failures.append(restic.abort)
-            with self._clients.running(repository.location, restic.abort):
+            with abort_if_refused(repository.location, restic.abort):
                 yield restic
 
     async def _ids(self, repository: Repository, kind: str) -> list[str]:

@@ -19,7 +19,7 @@ import msgspec
 from swarmpy.features.snapshots.adapter.restic import built_in, damage, rclone
 from swarmpy.features.snapshots.adapter.restic.guard import Guard
 from swarmpy.features.snapshots.adapter.restic.keys import MasterKey
-from swarmpy.features.snapshots.adapter.restic.relay import Clients, relay
+from swarmpy.features.snapshots.adapter.restic.relay import relay
 from swarmpy.features.snapshots.adapter.restic.session import Session
 from swarmpy.features.snapshots.adapter.restic.storage import Storage
 from swarmpy.features.snapshots.port.gateway import Access, Contents, Grant
@@ -58,8 +58,7 @@ class _Shared:
 class RcloneGateway:
     """Implements `Gateway`. `cache` is a directory for temporary files."""
 
-    def __init__(self, restic: Restic, cache: Path, store: NodeStore | None, clients: Clients) -> None:
-        self._clients = clients
+    def __init__(self, restic: Restic, cache: Path, store: NodeStore | None) -> None:
         self._store = store
         self._restic = restic
         self._cache = cache
@@ -221,7 +220,7 @@ class RcloneGateway:
 
     async def relay(self, channel: Channel) -> None:
         """Run the node's end."""
-        await relay(channel, self._clients)
+        await relay(channel)
 
     def _free_space(self) -> int:
         """Remove the copies that an earlier process has left, and return the cache's free bytes. Blocks."""

@@ -19,36 +19,31 @@ from swarmpy.ports import MAX_CHUNK_BYTES, Body, Channel, TransportError
 
 FINAL = HTTPStatus.INSUFFICIENT_STORAGE
 """The manager's status for a request that would fail again."""
+_clients: dict[Callable[[str], None], str] = {}
+"""The repository of each running restic. A relay's URL is unique, and each call has an adapter of its own."""
 
 
-class Clients:
-    """A node's running restic processes. Each would retry a refused request for minutes."""
+@contextmanager
+def abort_if_refused(location: str, abort: Callable[[str], None]) -> Iterator[None]:
+    """Call `abort` if a request to `location` gets the status `FINAL`. restic would retry for minutes."""
+    _clients[abort] = location
+    try:
+        yield
+    finally:
+        del _clients[abort]
 
-    def __init__(self) -> None:
-        self._locations: dict[Callable[[str], None], str] = {}
 
-    @contextmanager
-    def running(self, location: str, abort: Callable[[str], None]) -> Iterator[None]:
-        """Have `abort` called during the block if a request to `location` gets the status `FINAL`."""
-        self._locations[abort] = location
-        try:
-            yield
-        finally:
-            del self._locations[abort]
-
-    def abort(self, location: str) -> None:
-        """Interrupt the processes that use a repository."""
-        for abort, used in self._locations.items():
-            if used == location:
-                abort("restic was interrupted")
+def _abort_clients(location: str) -> None:
+    for abort, used in _clients.items():
+        if used == location:
+            abort("restic was interrupted")
 
 
 class _Relay:
-    def __init__(self, channel: Channel, clients: Clients, port: int) -> None:
+    def __init__(self, channel: Channel, port: int) -> None:
         self.password = secrets.token_hex()
         """Keeps the host's other users and containers out."""
         self.url = f"http://{USER}:{self.password}@127.0.0.1:{port}"
-        self._clients = clients
         self._channel = channel
         self._ids = count()
         self._sending = asyncio.Lock()
@@ -72,7 +67,7 @@ class _Relay:
             await self._send(key, request)
             head = await replies.get()
             if head["status"] == FINAL:
-                self._clients.abort(f"rest:{self.url}/{request.path.split('/')[1]}/")
+                _abort_clients(f"rest:{self.url}/{request.path.split('/')[1]}/")
             return await _respond(request, head, replies)
         except TransportError, ConnectionError:
             return web.Response(status=502)
@@ -102,10 +97,10 @@ async def _respond(request: web.BaseRequest, head: Body, replies: asyncio.Queue[
     return response
 
 
-async def relay(channel: Channel, clients: Clients) -> None:
+async def relay(channel: Channel) -> None:
     """Tell the manager the server's URL, and serve until the channel ends. Raises TransportError then."""
     listener = socket.create_server(("127.0.0.1", 0))
-    relaying = _Relay(channel, clients, listener.getsockname()[1])
+    relaying = _Relay(channel, listener.getsockname()[1])
     runner = web.ServerRunner(web.Server(relaying.handle, access_log=None), shutdown_timeout=0.1)
     await runner.setup()
     try:
