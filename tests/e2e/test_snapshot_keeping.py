@@ -154,11 +154,11 @@ def test_a_snapshot_that_the_threshold_refuses_gets_room_and_is_repeated():
     with new_lab("threshold", workers=0) as cluster:
         move_to_small_disk(cluster, "m1", DISK)
         start(cluster, "db", "m1", "--snapshot-command=true")
-        for _ in range(5):
-            fill(cluster, "db", 2)
+        for _ in range(3):
+            fill(cluster, "db", 6)
             snapshot(cluster)
-        occupy(cluster, 84)
-        digest = fill(cluster, "db", 2)
+        occupy(cluster, 82)
+        digest = fill(cluster, "db", 6)
         try:
             assert not snapshot(cluster, check=False)
             wait_until(lambda: "db ok" in health(), 120, "the snapshot is repeated")
@@ -167,6 +167,28 @@ def test_a_snapshot_that_the_threshold_refuses_gets_room_and_is_repeated():
         shell(cluster, "db", "rm /data/file")
         cluster.swarmpy("snapshot", "restore", "--overwrite", "db", seconds=120)
         wait_for_data(cluster, "db", digest)
+
+
+def test_the_snapshot_before_a_wipe_outlasts_retention_unless_that_was_set():
+    def kept():
+        return cluster.swarmpy("snapshot", "ls", "-q").stdout.split()
+
+    with new_lab("unnoticed", workers=0) as cluster:
+        start(cluster, "db", "m1")
+        taken = []
+        for _ in range(3):
+            digest = fill(cluster, "db", 0.1)
+            taken.append(snapshot(cluster))
+        shell(cluster, "db", "echo wiped >/data/file")
+        for _ in range(6):
+            snapshot(cluster)
+        assert taken[2] in kept()
+        cluster.swarmpy("snapshot", "restore", "--overwrite", f"--at={taken[2]}", "db", seconds=120)
+        wait_for_data(cluster, "db", digest)
+        assert not {taken[0], taken[1]} <= set(kept()), "the others expire as usual"
+        cluster.swarmpy("snapshot", "configure", "--keep=last=2")
+        snapshot(cluster)
+        assert taken[2] not in kept()
 
 
 def test_the_manager_that_survives_restores_a_volume():

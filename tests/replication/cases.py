@@ -173,6 +173,24 @@ def test_the_schedule_stores_the_volume_under_writes(cluster):
     assert saved() == [("ok", "")]
 
 
+@pytest.mark.parametrize("fault", [Node.powered_off, Node.cut_off])
+def test_a_snapshot_that_a_failover_interrupts_is_made_up_for(cluster, writers, fault):
+    def is_stored():
+        rows = third.api("/swarmpy/v1/snapshots")["volumes"]
+        print([(row["node"]["name"], row["state"], row["last_good_at"], row["error"]) for row in rows])
+        own = [row for row in rows if row["node"]["name"] == secondary.name]
+        return any(row["state"] == "ok" and row["last_good_at"] > began for row in own)
+
+    primary, secondary, third = roles(cluster)
+    began = third.run("date -u +%FT%T").strip()
+    third.run("swarmpy snapshot create --detach")
+    with fault(primary):
+        takes_over(secondary, writers)
+    roles(cluster)
+    wait_for("a snapshot that nobody has asked for", is_stored, 400)
+    assert "snapshot" not in third.run("swarmpy status || true").partition("Risks")[0].lower()
+
+
 def test_firewall_has_not_drifted_when_another_table_changes(cluster):
     labels = cluster.nodes[0].run(f"unshare --net {sys.executable} -m tests.replication.padding")
     assert set(labels.split()) == {"intact"}

@@ -10,7 +10,7 @@ from tests.sim.command import assert_clean, batches, simulate
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seeds", batches(60, size=5, default=0))
+@pytest.mark.parametrize("seeds", batches(60, size=5, default=5))
 def test_seeds(seeds):
     assert_clean("owner", seeds)
 
