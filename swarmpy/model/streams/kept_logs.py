@@ -76,6 +76,8 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
     since: int = 0
     until: int = END_OF_TIME
     text: bytes = b""
+    ignores_case: bool = False
+    """Whether ASCII letters of either case match. `text` then has only lower-case ones."""
     tail: int = -1
     """If it is not negative, a node may leave out all but this many last lines of each source."""
     survey_all: bool = False

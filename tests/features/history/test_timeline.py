@@ -1,5 +1,7 @@
 """Which events the cluster state yields, how they are folded, and what they are said to have cost."""
 
+from itertools import pairwise
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -7,17 +9,19 @@ from msgspec.structs import replace
 
 from swarmpy.features.history.manager.record_writer import RecordWriter
 from swarmpy.features.history.plan import events, records, timeline
-from swarmpy.model.commands import PauseRepairs
+from swarmpy.model.commands import PauseRepairs, RestartService
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.model.objects import Replica, ReplicatedVolume, VolumeHold, VolumeUser
+from swarmpy.model.objects import Replica, ReplicatedVolume, VolumeHold, VolumeMove, VolumeUser
 from swarmpy.model.streams.records import HOUR, MINUTE, TICK, Event, MemoryKill, Series, Span, Subject
 from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.plan.problems.nodes import shown_status
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.sim.fakes.history_records import SimRecords
 from swarmpy.state.changes import Put
 from swarmpy.state.serialization import load, save
 from tests.features.stacks.harness import service
 from tests.features.stacks.release_harness import Releases, app
+from tests.plan.harness import spec
 
 WEB = Subject("service", "id", "s_web", "s")
 
@@ -82,6 +86,45 @@ def test_a_failover_names_both_nodes():
     held = before.with_changes([Put(replace(record, hold=VolumeHold("replication/v", 1, "a switch")))])
     [found] = events.between(held, held.with_changes([Put(replace(volume, step="", copies=copies[::-1]))]))
     assert (found.text, found.failed) == ("volume data switched over from w1 to w2", False)
+
+
+def test_a_drain_is_not_over_until_its_move_is_and_the_timeline_has_the_move():
+    def drained(*changes):
+        states.append(states[-1].with_changes(changes))
+        status = shown_status(states[-1], states[-1].nodes["node-w1"], "")
+        return status.label, status.detail
+
+    h = Recorded()
+    h.set_node("w1", availability="drain")
+    h.deploy(app(1))
+    states = [h.state]
+    record = replace(new_volume(h.state, "data", "node-w1"), users=(VolumeUser("web", 1),))
+    moving = replace(record, move=VolumeMove(id="m", target="node-w2", phase="copying"))
+    assert drained(Put(record)) == ("Drain", "it still has the data of data")
+    assert drained(Put(moving)) == ("Draining", "volume data is moving to w2")
+    assert "can be switched off" in drained(Put(replace(record, users=(), moved_to="node-w2")))[1]
+    assert [one.text for old, new in pairwise(states) for one in events.between(old, new)] == [
+        "volume data began to move from w1 to w2",
+        "volume data moved from w1 to w2",
+    ]
+
+
+def test_a_superseded_update_ends_and_a_restart_has_its_own_title():
+    h = Recorded()
+    key = h.create(spec("plain", replicas=2))
+    h.settle()
+    h.update(key, spec("plain", replicas=2, image="web:2"))
+    h.advance(1)
+    h.update(key, spec("plain", replicas=2, image="web:3"))
+    h.settle()
+    h.submit(RestartService(service=key))
+    h.settle()
+    found = [(one.text, one.details) for one in stored(*h.batches) if one.kind == events.UPDATE]
+    assert found == [
+        ("update to web:2", ("superseded by a later change",)),
+        ("update to web:3", ("update completed",)),
+        ("restart", ("update completed",)),
+    ]
 
 
 def test_a_night_of_crashes_takes_few_records_and_one_entry_with_the_first_task():

@@ -29,7 +29,7 @@ def pack(source: Source, lines: Sequence[Line]) -> Chunk:
     return Chunk(source, min(times), max(times), len(lines), data)
 
 
-def unpack(chunk: Chunk, text: bytes = b"") -> list[Line]:
+def unpack(chunk: Chunk, text: bytes = b"", *, ignores_case: bool = False) -> list[Line]:
     """Return the chunk's lines that contain `text`. Raises ValueError if it is damaged."""
     try:
         decompressor = _zstd.ZstdDecompressor()
@@ -37,7 +37,7 @@ def unpack(chunk: Chunk, text: bytes = b"") -> list[Line]:
         if not decompressor.eof:
             raise ValueError("the chunk is truncated or too large")
         has_colors = ESCAPE in columns
-        if text not in columns and not has_colors:
+        if text not in (columns.lower() if ignores_case else columns) and not has_colors:
             return []
         times, positions, streams, texts = decoding.from_msgpack(columns, _Columns)
     except (_zstd.ZstdError, msgspec.MsgspecError) as error:
@@ -49,6 +49,6 @@ def unpack(chunk: Chunk, text: bytes = b"") -> list[Line]:
     if min(positions) < 0 or max(positions) > END_OF_TIME:
         raise ValueError("the chunk has an invalid position")
     lines = zip(times, repeat(chunk.source.key, len(times)), positions, streams, texts, strict=True)
-    if has_colors:
-        return [line for line in lines if contains(line[4], text)]
+    if has_colors or ignores_case:
+        return [line for line in lines if contains(line[4], text, ignores_case=ignores_case)]
     return [line for line in lines if text in line[4]]

@@ -103,7 +103,7 @@ class Scan:
         self._sources[row.source.key] = row.source
         chunk = self._store.load(row)
         try:
-            lines = unpack(chunk, self._query.text) if chunk else []
+            lines = unpack(chunk, self._query.text, ignores_case=self._query.ignores_case) if chunk else []
         except ValueError:
             self._store.files.mark_damaged(row.period)
             return []

@@ -11,10 +11,11 @@ from swarmpy.features.history.plan import node_causes, records, subjects
 from swarmpy.features.history.plan.actions import action_events
 from swarmpy.features.history.plan.pause_events import pauses, withheld_repairs
 from swarmpy.features.history.plan.route_events import path_moves, route_events
+from swarmpy.features.history.plan.volume_events import volume_moves
 from swarmpy.model import status_text
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
-from swarmpy.model.objects import Node, Object, Release, Task
+from swarmpy.model.objects import Node, Object, Release, Service, Task, UpdateStatus
 from swarmpy.model.streams.records import MINUTE, Event, MemoryKill, Record
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
@@ -70,6 +71,7 @@ def between(old: ClusterState, new: ClusterState) -> list[Event]:
         _addresses,
         _stranded,
         _failovers,
+        volume_moves,
         action_events,
         route_events,
         path_moves,
@@ -179,22 +181,34 @@ def _updates(old: ClusterState, new: ClusterState) -> Iterator[Event]:
     """Yield the updates of services outside stacks, which have no releases."""
     for before, service in _changed(old.services, new.services):
         update = service.update
-        if update is None or (before and before.update == update):
+        if subjects.of_service(service).stack or (before and before.update == update):
             continue
-        subject = subjects.of_service(service)
-        if not subject.stack:
-            image = service.view.task_template.container.image.partition("@")[0]
-            is_rollback = update.state.startswith("rollback")
-            yield Event(
-                kind=UPDATE,
-                subject=subject,
-                variant=str(update.started_at),
-                at=update.started_at,
-                end=max(update.started_at, update.completed_at or service.updated_at),
-                text=f"{'rollback' if is_rollback else 'update'} to {image}",
-                details=_details(update.message),
-                failed=update.state not in ("updating", "completed"),
-            )
+        earlier = before.update if before else None
+        is_same = earlier and update and update.started_at == earlier.started_at
+        if before and earlier and earlier.state in ("updating", "rollback_started") and not is_same:
+            event = _update_event(before, earlier)
+            yield replace(event, end=new.at, details=("superseded by a later change",))
+        if update is not None:
+            yield _update_event(service, update)
+
+
+def _update_event(service: Service, update: UpdateStatus) -> Event:
+    image = service.view.task_template.container.image.partition("@")[0]
+    text = f"update to {image}"
+    if update.state.startswith("rollback"):
+        text = f"rollback to {image}"
+    elif 0 < service.restart_version == service.spec_version:
+        text = "restart"
+    return Event(
+        kind=UPDATE,
+        subject=subjects.of_service(service),
+        variant=str(update.started_at),
+        at=update.started_at,
+        end=max(update.started_at, update.completed_at or service.updated_at),
+        text=text,
+        details=_details(update.message),
+        failed=update.state not in ("updating", "completed"),
+    )
 
 
 def _loosened_routes(old: ClusterState, new: ClusterState) -> Iterator[Event]:

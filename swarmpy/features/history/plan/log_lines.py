@@ -21,11 +21,11 @@ MAX_REORDERING = 100
 """The lines by which the Engine's order may differ from that of their times."""
 
 
-def contains(line: bytes, text: bytes) -> bool:
+def contains(line: bytes, text: bytes, *, ignores_case: bool = False) -> bool:
     """Return whether the line shows `text`. Colour codes count only if `text` has an escape character too."""
     if text and ESCAPE in line and b"\x1b" not in text:
         line = _COLOR.sub(b"", line)
-    return text in line
+    return text in (line.lower() if ignores_case else line)
 
 
 class Joiner:

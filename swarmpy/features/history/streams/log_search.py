@@ -246,7 +246,10 @@ class EngineLines:
 
     def _selected(self, lines: list[Line]) -> list[Line]:
         return [
-            line for line in lines if line[0] <= self._query.until and contains(line[4], self._query.text)
+            line
+            for line in lines
+            if line[0] <= self._query.until
+            and contains(line[4], self._query.text, ignores_case=self._query.ignores_case)
         ]
 
 
