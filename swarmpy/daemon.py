@@ -73,6 +73,8 @@ from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.adapter import make_checkpoint_ports
 from swarmpy.features.checkpoints.feature import Checkpoints
 from swarmpy.features.clones.feature import Clones
+from swarmpy.features.dashboard.adapter.process import ChildServer
+from swarmpy.features.dashboard.feature import Dashboard
 from swarmpy.features.data_rollback.feature import DataRollback
 from swarmpy.features.disks.adapter.resources import ProcResources
 from swarmpy.features.disks.adapter.storage import DockerStorage
@@ -236,6 +238,7 @@ class SystemDependencies:
             Addresses(dns=DnsClient(), vrrp=KeepalivedHost()),
             WireGuard(make_tunnels, lambda: has_interface(DEVICE)),
             Users(),
+            Dashboard(ChildServer()),
             OneOffs(EngineConsoles(self.task_access, self.engine.client)),
             Stacks(blobs),
             History(lambda: self._open_logs(proxies)),

@@ -38,6 +38,8 @@ ON_DEMAND = {
     "swarmpy.features.snapshots.plan",
     "swarmpy.features.snapshots.port",
     "swarmpy.features.users.api.listener",
+    "swarmpy.features.dashboard.api.sessions",
+    "swarmpy.web",
     "swarmpy.api.cluster_handlers",
     "swarmpy.compose",
     "swarmpy.lab",
@@ -60,7 +62,6 @@ ON_DEMAND = {
     "swarmpy.features.wireguard.plan",
     "swarmpy.features.wireguard.port",
     "swarmpy.sim",
-    "swarmpy.web",
     "tarfile",
     "yaml",
 }

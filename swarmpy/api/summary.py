@@ -10,7 +10,7 @@ from typing import Any
 from swarmpy.api.render import Json
 from swarmpy.api.render_canary import canary_status
 from swarmpy.model.kinds import CONFIG, NETWORK, SECRET
-from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.labels import NAMESPACE_LABEL, autoscale
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Node, Service, StoredFile, Task
 from swarmpy.plan.cron import runs
@@ -19,7 +19,7 @@ from swarmpy.plan.nodes.status import was_refused
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.problem_types import Facts, Problem, Status
-from swarmpy.plan.problems.nodes import fault, manager_role, node_status
+from swarmpy.plan.problems.nodes import fault, manager_role, shown_status
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.problems.services import ServiceHealth, assess
 from swarmpy.plan.rules import Rules
@@ -65,7 +65,9 @@ class Summary:
         self, now: int, old: ClusterState, new: ClusterState, managers: ManagersView
     ) -> Iterator[Row]:
         nodes = changed_ids(old.nodes, new.nodes)
-        for key in nodes | {node.id for node in new.nodes if node.manager_address}:
+        for key in nodes | {
+            node.id for node in new.nodes if node.manager_address or node.view.availability == "drain"
+        }:
             node = new.nodes.get(key)
             yield "nodes", key, _node(new, node, managers) if node else None
         services = changed_ids(old.services, new.services)
@@ -124,7 +126,7 @@ def _node(state: ClusterState, node: Node, managers: ManagersView) -> Json:
         "availability": node.view.availability,
         "message": node.status.message,
         "problem": fault(node, manager),
-        "status": _status(node_status(node, manager)),
+        "status": _status(shown_status(state, node, manager)),
         "address": node.status.address,
         "platform": f"{about.os}/{about.architecture}",
         "nano_cpus": about.nano_cpus,
@@ -180,7 +182,8 @@ def _service(state: ClusterState, health: ServiceHealth) -> Json:
         "status": _status(health.status),
         "update": update and {"state": update.state, "message": update.message},
         "canary": canary_status(state, service),
-        "can_roll_back": bool(service.requested.previous_spec),
+        "can_roll_back": service.requested.previous_spec not in ("", service.requested.spec),
+        "can_scale": spec.mode.api_name == "replicated" and autoscale.LABEL not in spec.labels,
         "failing": health.failing,
         "pending": health.pending,
         "volume_wait": health.volume_wait,

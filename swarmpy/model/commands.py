@@ -36,6 +36,7 @@ from swarmpy.model.objects import (
     RouteBaseline,
     RouteCheckState,
     RouteHealth,
+    Session,
     Snapshot,
     SnapshotSettings,
     StackSettings,
@@ -759,7 +760,28 @@ class RemoveUser(Command, frozen=True, kw_only=True, tag="remove-user"):
     id: str
 
 
+class SignIn(Command, frozen=True, kw_only=True, tag="sign-in"):
+    """Open a session of the dashboard. The manager generates it, and sends only its hash."""
+
+    session: Session
+
+
+class RenewSession(Command, frozen=True, kw_only=True, tag="renew-session"):
+    """Record that a session was used `at` this time (wall-clock ns)."""
+
+    digest: str
+    at: int
+
+
+class SignOut(Command, frozen=True, kw_only=True, tag="sign-out"):
+    """End a session."""
+
+    digest: str
+
+
 UserCommand = UpdateApi | CreateUser | UpdateUser | RemoveUser
+
+SessionCommand = SignIn | RenewSession | SignOut
 
 CertificateCommand = UpdateAcme | CreateInternalCA | RecordCertificate
 
@@ -1100,6 +1122,7 @@ AnyCommand = (
     | SnapshotCommand
     | CertificateCommand
     | UserCommand
+    | SessionCommand
     | UpdateGrants
     | ReceiverCommand
     | AddressCommand

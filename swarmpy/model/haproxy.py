@@ -3,6 +3,8 @@
 import re
 
 REQUIREMENT = "HAProxy 2.6 or later"
+DASHBOARD_SOCKET = "/run/swarmpy-dashboard/web.sock"
+"""Where a manager's proxy reaches the dashboard's web server."""
 SEARCH_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin"
 
 

@@ -239,8 +239,12 @@ USER: Kind[User] = Kind(
     "user",
     User,
     lambda item: item.name,
-    indexes={NAME_INDEX: _by_name, "credential": lambda item: tuple(one.digest for one in item.credentials)},
-    redacted=("credentials",),
+    indexes={
+        NAME_INDEX: _by_name,
+        "credential": lambda item: tuple(one.digest for one in item.credentials),
+        "session": lambda item: tuple(one.digest for one in item.sessions),
+    },
+    redacted=("credentials", "sessions"),
 )
 GRANTS: Kind[StackGrants] = Kind("grant", StackGrants, lambda item: item.id)
 STACK_SETTINGS: Kind[StackSettings] = Kind(

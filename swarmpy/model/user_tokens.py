@@ -9,6 +9,8 @@ import re
 SECRET_BYTES = 20
 SERVER_NAME = "api.swarmpy.invalid"
 """The TLS server name that asks a manager to present the root itself, which a token's pin then verifies."""
+SESSION_PATH = "/session"
+"""Where the dashboard's web server opens, checks and ends sessions."""
 RETRY_HEADER = "X-Swarmpy-Not-Served"
 """Marks a refusal that came before the request's handler, so that another manager may be tried."""
 _TOKEN = re.compile(r"SWMUSR-1-([0-9a-f]{64})-[0-9a-f]{40}")
@@ -31,3 +33,8 @@ def pin_of(token: str) -> str:
     if token.startswith("SWMTKN-"):
         raise ValueError("it is a join token; 'swarmpy user create' prints a user's token")
     raise ValueError("it should look like SWMUSR-1-<64 characters>-<40 characters>; copy the whole token")
+
+
+def bearer_digest(authorization: str) -> str:
+    """Return the hash of a token or session, which may follow `Bearer`."""
+    return digest(authorization.removeprefix("Bearer ").encode(errors="replace"))

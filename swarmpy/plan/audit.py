@@ -163,6 +163,8 @@ def _describe_change(  # noqa: PLR0911  one for each kind
             return _certificate(old, new)
         case Address():
             return _address(state, old, new)
+        case User() if isinstance(command, c.SessionCommand):
+            return _session(new, command)
         case User() | StackGrants() as item:
             return [_user(old, new) if isinstance(item, User) else _grants(old, new)]
         case Image() if new is None or not isinstance(command, c.ExpireImages):
@@ -361,6 +363,13 @@ def _grants(old: Any, new: Any) -> AuditEntry:
     before, after = (set(item.grants if item else ()) for item in (old, new))
     changed = {"added": ",".join(sorted(after - before)), "removed": ",".join(sorted(before - after))}
     return AuditEntry("stack grants updated", {"stack": (new or old).id, **changed})
+
+
+def _session(user: User, command: c.SessionCommand) -> list[AuditEntry]:
+    if isinstance(command, c.RenewSession):
+        return []
+    phrase = "user signed in" if isinstance(command, c.SignIn) else "user signed out"
+    return [AuditEntry(phrase, {"user": user.name, "id": user.id})]
 
 
 def _user(old: Any, new: Any) -> AuditEntry:

@@ -12,6 +12,7 @@ import msgspec
 
 from swarmpy.model.ids import volume_id
 from swarmpy.model.kinds import NAME_INDEX, NETWORK, REGISTRY, SERVICE, Kind
+from swarmpy.model.labels import DASHBOARD_LABEL
 from swarmpy.model.objects import (
     Action,
     Address,
@@ -139,6 +140,11 @@ class ClusterState:
     def user_with(self, digest: str) -> User | None:
         """Return the user who has the credential with this hash, even if either has expired."""
         return next(iter(self.indexes["user", "credential"].get(digest, _EMPTY).values()), None)
+
+    @property
+    def has_dashboard(self) -> bool:
+        """Whether the managers serve the dashboard."""
+        return self.cluster is not None and DASHBOARD_LABEL in self.cluster.view.labels
 
     def ingress_network(self) -> Network | None:
         """Return the routing mesh's network, if there is one."""

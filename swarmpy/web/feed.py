@@ -1,4 +1,4 @@
-"""One copy of the cluster's summary and recent events, shared by all open pages.
+"""A copy of the cluster's summary and recent events, which the pages of one user can share.
 
 The daemon serves two streams however many pages are open, and none while no page is.
 """
@@ -8,7 +8,6 @@ import json
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 
-from swarmpy.client.api import is_tcp
 from swarmpy.web.upstream import Json, RequestError, Upstream, read_lines
 
 MAX_EVENTS = 500
@@ -31,6 +30,8 @@ class Feed:
 
     def __init__(self, upstream: Upstream) -> None:
         self._upstream = upstream
+        self.is_refused = False
+        """Whether the daemon has refused the credential."""
         self._summary: Json = {}
         self._problem: Json | None = None
         self._contact: Json = {}
@@ -89,6 +90,7 @@ class Feed:
             try:
                 await self._read_summary()
             except RequestError as error:
+                self.is_refused = error.status == 401
                 self._report("cluster" if error.status == 503 else "daemon", error.message)
             finally:
                 delay = MIN_RETRY_DELAY if self._is_connected.is_set() else min(2 * delay, MAX_RETRY_DELAY)
@@ -98,9 +100,9 @@ class Feed:
     async def _read_summary(self) -> None:
         path = "/swarmpy/v1/summary"
         is_first = True
-        # The other ways to connect give full access. A change of the user's permissions ends the stream.
-        is_user = is_tcp(self._upstream.host)
-        access = {"permissions": await self._upstream.get("/swarmpy/v1/permissions")} if is_user else {}
+        access = {}
+        if self._upstream.is_user:  # a change of the user's permissions ends the stream
+            access["permissions"] = await self._upstream.get("/swarmpy/v1/permissions")
         async with (
             self._upstream.open("GET", path, {"watch": "true"}, timeout=SILENCE_TIMEOUT) as response,
             aclosing(read_lines(response)) as lines,

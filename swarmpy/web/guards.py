@@ -1,7 +1,7 @@
 """Access control: Host, Origin and token checks, and the headers that confine the page.
 
-The token is not a cookie, because browsers send cookies to every port of a host. It reaches the page in the
-URL's fragment, which is never sent to a server, and comes back in a header.
+A credential is never a cookie, because browsers send cookies to every port of a host, and sibling hosts can
+set them. The page sends it in a header.
 """
 
 import hmac
@@ -25,26 +25,37 @@ SECURITY_HEADERS = {
     "X-Content-Type-Options": "nosniff",
     "Cache-Control": "no-store",
 }
+_CREDENTIAL = re.compile(r"[A-Za-z0-9_-]{1,200}")
 _LOOPBACK_HOST = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?")
 """Any port is accepted, because an SSH tunnel may use a different one."""
 
 
-def check_source(request: web.Request) -> None:
-    """Raise RequestError for another site's name (DNS rebinding) or a request from another site's page."""
+def loopback_host(request: web.Request) -> str:
+    """Return the request's Host. Raises RequestError for another site's name, as in DNS rebinding."""
     host = request.headers.get("Host", "")
     if not _LOOPBACK_HOST.fullmatch(host):
         raise RequestError(403, "invalid Host header: open the dashboard as 127.0.0.1 or localhost")
+    return host
+
+
+def check_origin(request: web.Request, own: str) -> None:
+    """Raise RequestError for a request from a page of another origin."""
     origin = request.headers.get("Origin")
     needs_origin = request.method not in ("GET", "HEAD") or "Upgrade" in request.headers
-    if origin != f"http://{host}" and (origin is not None or needs_origin):
+    if origin != own and (origin is not None or needs_origin):
         raise RequestError(403, "invalid Origin header: only the dashboard's own pages may send requests")
 
 
-def check_token(request: web.Request, token: str) -> None:
-    """Raise RequestError unless the request has the token."""
+def credential(request: web.Request) -> str:
+    """Return the request's token or session, or "" if it has none that could be valid."""
     if offered := request.headers.get("Sec-WebSocket-Protocol"):
         given = offered.rpartition(",")[2].strip()
     else:
         given = request.headers.get("Authorization", "").removeprefix("Bearer ")
-    if not (given.isascii() and hmac.compare_digest(given, token)):
+    return given if _CREDENTIAL.fullmatch(given) else ""
+
+
+def check_token(request: web.Request, token: str) -> None:
+    """Raise RequestError unless the request has the token."""
+    if not hmac.compare_digest(credential(request), token):
         raise RequestError(401, "missing or wrong token: open the URL that `swarmpy dashboard` printed")

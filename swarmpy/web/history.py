@@ -1,6 +1,7 @@
 """Recorded figures, the timeline and past logs for the dashboard."""
 
 import asyncio
+from datetime import datetime
 from urllib.parse import parse_qsl
 
 from swarmpy.client.frames import STDERR, STDOUT
@@ -34,16 +35,19 @@ async def charts(upstream: Upstream, reference: str, span: str) -> Json:
 
 async def past_logs(upstream: Upstream, scope: str, name: str, since: str, until: str) -> Json:
     """Return the first lines of a service, stack or node between two Unix times, and what is missing."""
-    return await _read_logs(upstream, {_SELECTORS[scope]: name, "since": since, "until": until})
+    return await read_logs(upstream, {_SELECTORS[scope]: name, "since": since, "until": until})
 
 
 async def search_logs(upstream: Upstream, name: str, text: str) -> Json:
     """Return the last of a service's kept lines that contain a text, which is given in hexadecimal."""
     grep = bytes.fromhex(text).decode(errors="replace")
-    return await _read_logs(upstream, {"ref": name, "grep": grep, "tail": str(MAX_MATCHES)})
+    return await read_logs(
+        upstream, {"ref": name, "grep": grep, "ignore_case": "1", "tail": str(MAX_MATCHES)}
+    )
 
 
-async def _read_logs(upstream: Upstream, query: dict[str, str]) -> Json:
+async def read_logs(upstream: Upstream, query: dict[str, str]) -> Json:
+    """Return the first `lines` that match, and in `next` the Unix time of the one after them, if any."""
     query |= {"timestamps": "1", "details": "1"}
     lines: list[Json] = []
     notices = []
@@ -57,7 +61,14 @@ async def _read_logs(upstream: Upstream, query: dict[str, str]) -> Json:
                     notices.append(line_text(data))
             if len(lines) > MAX_LINES:
                 break
-    return {"lines": lines[:MAX_LINES], "more": len(lines) > MAX_LINES, "notices": notices}
+    following = _unix_time(lines[MAX_LINES]["time"]) if len(lines) > MAX_LINES else None
+    return {"lines": lines[:MAX_LINES], "next": following, "notices": notices}
+
+
+def _unix_time(time: str) -> str:
+    """Convert an RFC 3339 time in UTC, and keep all digits of its fraction."""
+    seconds, _, fraction = time.removesuffix("Z").partition(".")
+    return f"{datetime.fromisoformat(f'{seconds}Z').timestamp():.0f}.{fraction or 0}"
 
 
 def _line(stream: int, text: str) -> Json:

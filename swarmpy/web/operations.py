@@ -7,14 +7,12 @@ from functools import partial
 
 from swarmpy.client import overview as wording
 from swarmpy.client.autoscale import refuse_manual_count
-from swarmpy.client.errors import CommandError, error_reason
-from swarmpy.web import history, releases, specs
-from swarmpy.web.upstream import Json, RequestError, Upstream
+from swarmpy.client.errors import CommandError
+from swarmpy.web import history, releases, specs, stacks
+from swarmpy.web.updates import update
+from swarmpy.web.upstream import REPOSITORY_TIMEOUT, Json, RequestError, Upstream
 
 MAX_REPLICAS = 100_000
-UPDATE_ATTEMPTS = 3
-REPOSITORY_TIMEOUT = 900.0
-"""Seconds. The manager gives the snapshots' repository ten minutes, and then says why it cannot be read."""
 _VOLUME_FIELDS = (
     "name",
     "snapshot",
@@ -95,6 +93,8 @@ async def overview(upstream: Upstream) -> Json:
         "counts": {name: word(cluster[name]) for name, word in counts if cluster.get(name)},
         "snapshot": snapshot and snapshot | {"advice": wording.snapshot_advice(snapshot)},
         "risks": cluster.get("risks"),
+        "stacks": cluster.get("stacks", []),
+        "sites": cluster.get("sites", []),
     }
 
 
@@ -151,23 +151,6 @@ async def doctor(upstream: Upstream) -> Json:
     return report
 
 
-async def _update(upstream: Upstream, path: str, edit: Callable[[Json], None], **query: str) -> Json:
-    """Read a service or node, edit it and write its spec back. Starts again if it changed in between."""
-    attempts = UPDATE_ATTEMPTS
-    while True:
-        item = await upstream.get(path)
-        edit(item)
-        version = str(item["Version"]["Index"])
-        try:
-            reply = await upstream.post(f"{path}/update", item["Spec"], version=version, **query)
-        except RequestError as error:
-            attempts -= 1
-            if error_reason(error.status, error.message) != "stale-version" or not attempts:
-                raise
-        else:
-            return {"warnings": (reply or {}).get("Warnings") or []}
-
-
 async def scale(upstream: Upstream, service_id: str, body: Json) -> Json:
     """Set the number of replicas to the body's `replicas`."""
     replicas = body.get("replicas")
@@ -184,7 +167,7 @@ async def scale(upstream: Upstream, service_id: str, body: Json) -> Json:
             raise RequestError(400, error.message) from None
         service["Spec"]["Mode"] = {"Replicated": {"Replicas": replicas}}
 
-    return await _update(upstream, f"/services/{service_id}", edit)
+    return await update(upstream, f"/services/{service_id}", edit)
 
 
 async def restart(upstream: Upstream, service_id: str, _body: Json) -> Json:
@@ -200,7 +183,7 @@ async def roll_back(upstream: Upstream, service_id: str, body: Json) -> Json:
         if body.get("revision") != specs.revision(service):
             raise RequestError(409, "not rolled back: the service has changed meanwhile; review it again")
 
-    return await _update(upstream, f"/services/{service_id}", check, rollback="previous")
+    return await update(upstream, f"/services/{service_id}", check, rollback="previous")
 
 
 def _control_update(verb: str) -> Action:
@@ -222,7 +205,7 @@ def _set_availability(availability: str) -> Action:
         def edit(node: Json) -> None:
             node["Spec"]["Availability"] = availability
 
-        return await _update(upstream, f"/nodes/{node_id}", edit, warnings="true")
+        return await update(upstream, f"/nodes/{node_id}", edit, warnings="true")
 
     return action
 
@@ -236,6 +219,8 @@ QUERIES: dict[str, Query] = {
     "services/{id}": service_details,
     "services/{id}/stats": service_stats,
     "services/{id}/traffic": service_traffic,
+    "stacks/{stack}/site": stacks.site,
+    "stacks/{stack}/variables": stacks.variables,
     "stacks/{stack}/releases": releases.history,
     "stacks/{stack}/releases/{number}/changes": releases.changes,
     "stacks/{stack}/releases/{number}/rollback": releases.preview_rollback,
@@ -264,6 +249,14 @@ ACTIONS: dict[str, Action] = {
     "services/{id}/rollback": roll_back,
     **{f"services/{{id}}/{verb}": _control_update(verb) for verb in ("promote", "abort", "pause", "resume")},
     "stacks/{stack}/rollback": releases.roll_back,
+    "stacks/{stack}/data-rollback/plan": stacks.plan_data_rollback,
+    "stacks/{stack}/data-rollback": stacks.roll_back_data,
+    "stacks/{stack}/maintenance": stacks.set_maintenance,
+    "stacks/{stack}/snapshot": stacks.take_snapshot,
+    "stacks/{stack}/refresh": stacks.refresh_clone,
+    "stacks/{stack}/variables/set": stacks.set_variable,
+    "stacks/{stack}/variables/remove": stacks.remove_variable,
+    "stacks/{stack}/retry": stacks.retry_commit,
     "nodes/{id}/drain": _set_availability("drain"),
     "nodes/{id}/activate": _set_availability("active"),
 }

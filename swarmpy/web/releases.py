@@ -2,7 +2,9 @@
 
 from contextlib import suppress
 
+from swarmpy.model.limits import LAST_LOG_LINES
 from swarmpy.web import specs
+from swarmpy.web.history import read_logs
 from swarmpy.web.upstream import Json, RequestError, Upstream
 
 
@@ -16,7 +18,14 @@ async def history(upstream: Upstream, stack: str) -> Json:
         by_number = {one["number"]: one for one in counted["releases"]}
         for release in reply["releases"]:
             release.update(by_number.get(release["number"], {}))
-    return reply
+    return reply | {"undo": _before_data_change(reply["releases"])}
+
+
+def _before_data_change(releases: list[Json]) -> int | None:
+    """If the latest release has replaced data, return the one whose rollback with data undoes that."""
+    if not releases or not releases[-1]["volumes"] or releases[-1]["state"] == "running":
+        return None
+    return max((one["number"] for one in releases[:-1] if one["images"]), default=None)
 
 
 async def _specs(upstream: Upstream, stack: str, number: int | str) -> dict[str, Json]:
@@ -44,8 +53,16 @@ async def changes(upstream: Upstream, stack: str, number: str) -> Json:
 
 
 async def last_lines(upstream: Upstream, stack: str, number: str) -> Json:
-    """Return the last log lines of the tasks that made a release fail."""
+    """Return the last log lines of the tasks that made a release fail.
+
+    Those that could not be read when it failed come from the log history.
+    """
     reply: Json = await upstream.get(f"/swarmpy/v1/stacks/{stack}/releases/{number}/logs")
+    for task in reply["tasks"]:
+        if task["problem"] and not task["lines"]:
+            with suppress(RequestError):
+                kept = await read_logs(upstream, {"ref": task["task"], "tail": str(LAST_LOG_LINES)})
+                task["lines"] = [line["text"] for line in kept["lines"]]
     return reply
 
 

@@ -1,166 +1,52 @@
-"""The dashboard's HTTP server: static assets, and the operations under /api, which need the token."""
+"""The server of `swarmpy dashboard`, which acts with the CLI's credentials for whoever has its token."""
 
-import asyncio
-import logging
 import secrets
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, asynccontextmanager, suppress
-from functools import partial
-from pathlib import Path
+from contextlib import asynccontextmanager
 
-from aiohttp import WSCloseCode, web
-from aiohttp.http import HttpProcessingError
-from aiohttp.typedefs import Handler
+from aiohttp import web
 
 from swarmpy import __version__
-from swarmpy.client.api import Client
+from swarmpy.client.api import Client, is_tcp
 from swarmpy.web import guards
+from swarmpy.web.application import Application
 from swarmpy.web.feed import Feed
-from swarmpy.web.logs import follow_logs
-from swarmpy.web.operations import ACTIONS, QUERIES, Action, Query
-from swarmpy.web.upstream import RequestError, Upstream
-
-STATIC = Path(__file__).with_name("static")
-CONTENT_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
-MAX_BODY_BYTES = 4096
-SHUTDOWN_TIMEOUT = 1.0
-_ID = "{id:[A-Za-z0-9]{1,64}}"
-_PARTS = {
-    "id": _ID,
-    "stack": "{id:[A-Za-z0-9][A-Za-z0-9_.-]{0,63}}",
-    "number": "{number:[0-9]{1,9}}",
-    "range": "{range:hour|day|week|month}",
-    "scope": "{scope:service|stack|node}",
-    "name": "{name:[A-Za-z0-9][A-Za-z0-9_.-]{0,127}}",
-    "since": "{since:[0-9]{1,10}}",
-    "until": "{until:[0-9]{1,10}}",
-    "text": "{text:(?:[0-9a-f][0-9a-f]){1,1024}}",
-}
-
-log = logging.getLogger("swarmpy.web")
-# The error about a malformed request quotes its headers, which may include the token.
-log.addFilter(lambda record: not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError)))
+from swarmpy.web.upstream import Json, RequestError, Upstream, connections_of
 
 
 class Dashboard:
-    """The server for one daemon. Create it on a running event loop."""
+    """The server for one daemon, and its `Access`. Create it on a running event loop."""
 
     def __init__(self, client: Client, *, read_only: bool) -> None:
-        self._upstream = Upstream(client)
+        self._connections = connections_of(client)
+        self._upstream = Upstream(self._connections, client.host, is_user=is_tcp(client.host))
         self._feed = Feed(self._upstream)
         self._read_only = read_only
         self._token = secrets.token_urlsafe(32)
-        self._sockets: set[web.WebSocketResponse] = set()
 
     @asynccontextmanager
     async def serve(self, listener: socket.socket) -> AsyncIterator[str]:
         """Serve on `listener` within the block, and yield the URL with the token."""
-        runner = web.AppRunner(
-            self._application(),
-            access_log=None,
-            logger=log,
-            handler_cancellation=True,
-            shutdown_timeout=SHUTDOWN_TIMEOUT,
-        )
-        await runner.setup()
-        try:
-            await web.SockSite(runner, listener).start()
+        async with self._connections, Application(self, {}).serve(listener):
             host, port = listener.getsockname()
             yield f"http://{host}:{port}/#token={self._token}"
-        finally:
-            await runner.cleanup()
-            await self._upstream.close()
 
-    def _application(self) -> web.Application:
-        app = web.Application(middlewares=[self._guard], client_max_size=MAX_BODY_BYTES)
-        app.on_response_prepare.append(_add_security_headers)
-        app.on_shutdown.append(self._close_sockets)
-        for file in STATIC.rglob("*"):
-            if file.suffix in CONTENT_TYPES:
-                path = file.relative_to(STATIC).as_posix().removesuffix("index.html")
-                app.router.add_get(f"/{path}", partial(_asset, file.read_bytes(), CONTENT_TYPES[file.suffix]))
-        app.router.add_get("/api/session", self._session)
-        app.router.add_get("/api/feed", self._cluster_feed)
-        app.router.add_get(f"/api/services/{_ID}/logs", self._logs)
-        for path, query in QUERIES.items():
-            app.router.add_get(f"/api/{path.format_map(_PARTS)}", partial(self._query, query))
-        for path, action in ACTIONS.items():
-            app.router.add_post(f"/api/{path.format_map(_PARTS)}", partial(self._action, action))
-        return app
+    def check_request(self, request: web.Request) -> None:
+        """Refuse another site's name or page."""
+        guards.check_origin(request, f"http://{guards.loopback_host(request)}")
 
-    @web.middleware
-    async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Check every request. Only the assets, which say nothing about the cluster, need no token."""
-        try:
-            guards.check_source(request)
-            if getattr(request.match_info.handler, "func", None) is not _asset:
-                guards.check_token(request, self._token)
-            if self._read_only and request.method not in ("GET", "HEAD"):
-                raise RequestError(403, "this dashboard is read-only: start it without --read-only")
-            return await handler(request)
-        except RequestError as error:
-            return web.json_response({"message": error.message}, status=error.status)
+    async def upstream(self, request: web.Request) -> Upstream:
+        """Return the API, if the request has the token."""
+        guards.check_token(request, self._token)
+        if self._read_only and request.method not in ("GET", "HEAD"):
+            raise RequestError(403, "this dashboard is read-only: start it without --read-only")
+        return self._upstream
 
-    async def _session(self, _request: web.Request) -> web.Response:
-        session = {"read_only": self._read_only, "host": self._upstream.host, "version": __version__}
-        return web.json_response(session)
+    def feed(self, _upstream: Upstream) -> AsyncGenerator[str]:
+        """Return the messages of the feed that all pages share."""
+        return self._feed.messages()
 
-    async def _query(self, query: Query, request: web.Request) -> web.Response:
-        return web.json_response(await query(self._upstream, *request.match_info.values()))
-
-    async def _action(self, action: Action, request: web.Request) -> web.Response:
-        try:
-            body = await request.json()
-        except ValueError, LookupError, RecursionError:
-            body = None
-        if not isinstance(body, dict):
-            raise RequestError(400, "invalid request: the body must be a JSON object")
-        return web.json_response(await action(self._upstream, request.match_info["id"], body))
-
-    async def _cluster_feed(self, request: web.Request) -> web.StreamResponse:
-        return await self._stream(request, self._feed.messages())
-
-    async def _logs(self, request: web.Request) -> web.StreamResponse:
-        return await self._stream(request, follow_logs(self._upstream, request.match_info["id"]))
-
-    async def _stream(self, request: web.Request, messages: AsyncGenerator[str]) -> web.StreamResponse:
-        """Send messages on a WebSocket. Those do not count toward a browser's six connections to a host."""
-        websocket = web.WebSocketResponse(
-            protocols=[guards.WEBSOCKET_PROTOCOL], compress=False, max_msg_size=MAX_BODY_BYTES
-        )
-        offered = request.headers.get("Sec-WebSocket-Protocol", "")
-        if not offered.startswith(f"{guards.WEBSOCKET_PROTOCOL},"):  # aiohttp would log what was offered
-            raise RequestError(400, f"open a WebSocket with the subprotocol {guards.WEBSOCKET_PROTOCOL}")
-        await websocket.prepare(request)
-        self._sockets.add(websocket)
-        sender = asyncio.create_task(_send_all(websocket, messages))
-        try:
-            async for _ in websocket:  # pages send nothing, but reading notices when they close
-                pass
-        finally:
-            self._sockets.remove(websocket)
-            sender.cancel()
-            await asyncio.wait([sender])
-        return websocket
-
-    async def _close_sockets(self, _app: web.Application) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(SHUTDOWN_TIMEOUT):
-                await asyncio.gather(*(item.close(code=WSCloseCode.GOING_AWAY) for item in self._sockets))
-
-
-async def _send_all(websocket: web.WebSocketResponse, messages: AsyncGenerator[str]) -> None:
-    with suppress(ConnectionError):
-        async with aclosing(messages):
-            async for message in messages:
-                await websocket.send_str(message)
-        await websocket.close()
-
-
-async def _asset(data: bytes, content_type: str, _request: web.Request) -> web.Response:
-    return web.Response(body=data, content_type=content_type, charset="utf-8")
-
-
-async def _add_security_headers(_request: web.Request, response: web.StreamResponse) -> None:
-    response.headers.update(guards.SECURITY_HEADERS)
+    async def describe(self, upstream: Upstream) -> Json:
+        """Return what the page shows of its connection."""
+        return {"read_only": self._read_only, "host": upstream.host, "version": __version__}

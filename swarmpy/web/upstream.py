@@ -17,6 +17,8 @@ from swarmpy.client.errors import CommandError, rewrite_docker_commands, without
 
 Json = dict[str, Any]
 UNREACHABLE = 502
+REPOSITORY_TIMEOUT = 900.0
+"""Seconds. The manager gives the snapshots' repository ten minutes, and then says why it cannot be read."""
 
 
 class RequestError(Exception):
@@ -61,16 +63,26 @@ def _close_unused(opening: Future[socket.socket]) -> None:
         opening.result().close()
 
 
+def connections_of(client: Client) -> aiohttp.ClientSession:
+    """Return an HTTP client that connects as the CLI does."""
+    return aiohttp.ClientSession("http://swarmpy", connector=_Connector(client))
+
+
 class Upstream:
-    """The daemon's API. All methods raise RequestError."""
+    """The daemon's API, with full access unless it `is_user`. All methods raise RequestError."""
 
-    def __init__(self, client: Client) -> None:
-        self.host = client.host
-        self._session = aiohttp.ClientSession("http://swarmpy", connector=_Connector(client))
-
-    async def close(self) -> None:
-        """Close all connections."""
-        await self._session.close()
+    def __init__(
+        self,
+        connections: aiohttp.ClientSession,
+        host: str,
+        *,
+        is_user: bool,
+        headers: Mapping[str, str] | None = None,
+    ) -> None:
+        self.host = host
+        self.is_user = is_user
+        self._session = connections
+        self._headers = headers
 
     async def get(self, path: str, **query: str) -> Any:
         """Send a GET request and return the decoded JSON."""
@@ -80,6 +92,11 @@ class Upstream:
     async def post(self, path: str, body: Json, **query: str) -> Any:
         """Send a POST request and return the decoded JSON, or None for an empty body."""
         async with self.open("POST", path, query, body) as response:
+            return await response.json(content_type=None)
+
+    async def delete(self, path: str, **query: str) -> Any:
+        """Send a DELETE request, and return what `post` does."""
+        async with self.open("DELETE", path, query) as response:
             return await response.json(content_type=None)
 
     @asynccontextmanager
@@ -96,7 +113,13 @@ class Upstream:
         limits = aiohttp.ClientTimeout(sock_read=timeout)
         try:
             async with self._session.request(
-                method, path, params=query, json=body, timeout=limits, allow_redirects=False
+                method,
+                path,
+                params=query,
+                json=body,
+                headers=self._headers,
+                timeout=limits,
+                allow_redirects=False,
             ) as response:
                 if response.status >= 300:
                     raise RequestError(response.status, _error_message(await response.read()))

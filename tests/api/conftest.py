@@ -12,6 +12,7 @@ import aiohttp
 import pytest
 
 from swarmpy.api.server import ApiServer
+from swarmpy.features.dashboard.adapter.process import ChildServer
 from tests.api.engine import FakeEngine
 from tests.api.fakes import FakeClock, FakeControl, FakeLocal
 from tests.api.server import LOOPBACK, api_server
@@ -65,7 +66,9 @@ async def rig(request: pytest.FixtureRequest) -> AsyncIterator[Rig]:
     local.engine_networks = engine.networks
     clock = FakeClock()
     images = request.getfixturevalue("image_ports") if "image_ports" in request.fixturenames else None
-    server = api_server(local, f"unix://{engine.path}", clock, getattr(request, "param", LOOPBACK), images)
+    listener = getattr(request, "param", LOOPBACK)
+    dashboard = ChildServer(directory / "dashboard/web.sock")
+    server = api_server(local, f"unix://{engine.path}", clock, listener, images, dashboard)
     await server.start(directory / "api.sock")
     session = aiohttp.ClientSession(connector=aiohttp.UnixConnector(path=str(directory / "api.sock")))
     try:

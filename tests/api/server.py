@@ -6,6 +6,7 @@ from swarmpy.features.addresses.adapter.dns import DnsClient
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.feature import Checkpoints
 from swarmpy.features.clones.feature import Clones
+from swarmpy.features.dashboard.feature import Dashboard
 from swarmpy.features.data_rollback.feature import DataRollback
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
@@ -37,7 +38,7 @@ def restic():
     raise HttpError(501, "this node cannot run restic")
 
 
-def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
+def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None, dashboard=None):
     records = SimRecords()
     features = [
         Images(images),
@@ -46,6 +47,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
         Addresses(dns=DnsClient()),
         WireGuard(open_port=None, has_device=bool),
         Users(listener),
+        Dashboard(dashboard),
         OneOffs(consoles=None),
         Stacks(),
         History(),

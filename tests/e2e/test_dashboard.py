@@ -1,6 +1,5 @@
 """The dashboard in Chromium, against a real cluster that loses a node."""
 
-import os
 import re
 import shlex
 from pathlib import Path
@@ -16,8 +15,8 @@ from tests.web.browser import (
     act,
     browser_page,
     dashboard_process,
-    fits_the_screen,
     go,
+    look,
     open_tab,
     region,
     row,
@@ -190,16 +189,6 @@ services:
 volumes:
   data:
 """
-
-
-async def look(page: Page, name: str) -> None:
-    """Check the page on a phone and on a desktop. $SWARMPY_SCREENSHOTS names a folder for pictures of it."""
-    await expect(page.locator(".loading")).to_have_count(0)
-    for width in (375, 1360):
-        await page.set_viewport_size({"width": width, "height": 860})
-        if folder := os.environ.get("SWARMPY_SCREENSHOTS"):
-            await page.screenshot(path=f"{folder}/{name}-{width}.png", full_page=True)
-        assert await fits_the_screen(page)
 
 
 async def agrees_with_status(cluster: Cluster, page: Page) -> None:

@@ -5,6 +5,7 @@ from functools import partial
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.feature import Checkpoints
 from swarmpy.features.clones.feature import Clones
+from swarmpy.features.dashboard.feature import Dashboard
 from swarmpy.features.data_rollback.feature import DataRollback
 from swarmpy.features.disks.feature import DiskFailures, Disks
 from swarmpy.features.git.feature import Git
@@ -31,6 +32,7 @@ FEATURES = [
     Addresses,
     WireGuard,
     Users,
+    Dashboard,
     OneOffs,
     Stacks,
     History,

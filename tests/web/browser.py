@@ -1,6 +1,7 @@
 """The `swarmpy dashboard` process, and headless Chromium to look at it."""
 
 import asyncio
+import os
 import shutil
 import signal
 import sys
@@ -57,14 +58,16 @@ async def dashboard_process(host: str, *flags: str) -> AsyncIterator[str]:
 
 
 @asynccontextmanager
-async def browser_page(**options: Any) -> AsyncIterator[Page]:
-    """Yield a blank page. Script errors, CSP violations and requests to other hosts fail the test."""
+async def browser_page(
+    *, origin: str = "http://127.0.0.1:", program: str | None = None, **options: Any
+) -> AsyncIterator[Page]:
+    """Yield a blank page. Script errors, CSP violations and requests to other origins fail the test."""
     faults: list[str] = []
     timeout = 45_000 * timeout_scale()
     expect.set_options(timeout=timeout)
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(
-            executable_path=shutil.which("chromium"), args=CHROMIUM_FLAGS
+            executable_path=program or shutil.which("chromium"), args=CHROMIUM_FLAGS
         )
         context = await browser.new_context(**{"viewport": {"width": 1360, "height": 860}, **options})
         context.set_default_timeout(timeout)
@@ -73,7 +76,8 @@ async def browser_page(**options: Any) -> AsyncIterator[Page]:
             "console", lambda line: "Content Security Policy" in line.text and faults.append(line.text)
         )
         context.on(
-            "request", lambda sent: sent.url.startswith("http://127.0.0.1:") or faults.append(sent.url)
+            "request",
+            lambda sent: sent.url.removeprefix("blob:").startswith(origin) or faults.append(sent.url),
         )
         try:
             yield await context.new_page()
@@ -143,3 +147,13 @@ async def fits_the_screen(page: Page) -> bool:
     for check in (_CUT_OFF, _WITHOUT_KEYBOARD):
         assert not (found := await page.evaluate(check)), found
     return True
+
+
+async def look(page: Page, name: str) -> None:
+    """Check the page on a phone and on a desktop. $SWARMPY_SCREENSHOTS names a folder for pictures of it."""
+    await expect(page.locator(".loading")).to_have_count(0)
+    for width in (375, 1360):
+        await page.set_viewport_size({"width": width, "height": 860})
+        if folder := os.environ.get("SWARMPY_SCREENSHOTS"):
+            await page.screenshot(path=f"{folder}/{name}-{width}.png", full_page=True)
+        assert await fits_the_screen(page)

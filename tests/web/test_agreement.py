@@ -117,8 +117,7 @@ async def test_a_rollback_that_changes_nothing_says_so(rig: Rig, page: Page) -> 
         await row(page, "Release 1").get_by_role("button", name="Roll back to it").click()
         dialog = page.get_by_role("dialog")
         await expect(dialog).to_contain_text("Nothing would change")
-        await dialog.get_by_role("button", name="Roll back").click()
-        await expect(page.get_by_role("status")).to_contain_text("Nothing changed")
+        await expect(dialog.get_by_role("button", name="Roll back")).to_be_disabled()
     assert history.latest(rig.control.current, "shop").number == 3
 
 

@@ -16,9 +16,9 @@ from swarmpy.api.resources import summary
 from swarmpy.cli.main import main
 from swarmpy.client.api import Client
 from swarmpy.model.commands import UpdateService
-from swarmpy.web import feed, server
+from swarmpy.web import application, feed
 from swarmpy.web.operations import ACTIONS, QUERIES
-from swarmpy.web.upstream import Upstream
+from swarmpy.web.upstream import Upstream, connections_of
 from tests.api.conftest import Rig
 from tests.api.fakes import NO_LEADER
 from tests.cli.ssh.server import Ssh
@@ -247,7 +247,8 @@ async def test_slow_page_gets_a_snapshot_instead_of_a_backlog(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(feed, "MAX_BACKLOG", 1)
-    upstream = Upstream(Client(f"unix://{rig.socket}"))
+    connections = connections_of(Client(f"unix://{rig.socket}"))
+    upstream = Upstream(connections, "daemon", is_user=False)
     shared = feed.Feed(upstream)
     slow, fast = shared.messages(), shared.messages()
     await anext(slow)
@@ -259,7 +260,7 @@ async def test_slow_page_gets_a_snapshot_instead_of_a_backlog(
     assert (message["reset"], len(message["services"])) == (True, 3)
     await slow.aclose()
     await fast.aclose()
-    await upstream.close()
+    await connections.close()
 
 
 @pytest.mark.slow
@@ -305,9 +306,9 @@ async def test_command_reports_what_keeps_it_from_starting(
 def test_all_assets_are_package_data() -> None:
     project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())
     patterns = project["tool"]["setuptools"]["package-data"]["swarmpy.web"]
-    shipped = {path for pattern in patterns for path in server.STATIC.parent.glob(pattern)}
-    assert shipped == {path for path in server.STATIC.rglob("*") if path.is_file()}
-    assert {path.suffix for path in shipped} == set(server.CONTENT_TYPES)
+    shipped = {path for pattern in patterns for path in application.STATIC.parent.glob(pattern)}
+    assert shipped == {path for path in application.STATIC.rglob("*") if path.is_file()}
+    assert {path.suffix for path in shipped} == set(application.CONTENT_TYPES)
 
 
 async def test_an_error_is_shown_without_dockers_prefix(rig: Rig, visitor: Visitor) -> None:

@@ -171,7 +171,7 @@ async def test_actions_need_confirmation_and_show_errors(rig: Rig, page: Page) -
     async with serve(rig) as url:
         await page.goto(url)
         await go(page, "Services", "web")
-        await expect(page.get_by_role("button", name="Roll back")).to_be_disabled()
+        await expect(page.get_by_role("button", name="Roll back")).to_have_count(0)
         await page.get_by_role("button", name="Restart").click()
         await page.get_by_role("button", name="Cancel").click()
         await act(page, "Scale", replicas=3)
@@ -206,7 +206,9 @@ async def test_empty_disconnected_and_read_only_states(rig: Rig, page: Page) -> 
         await page.reload()
         for section in ("Stacks", "Routes", "Secrets", "Volumes", "Snapshots", "Events", "Services"):
             await go(page, section)
-            await expect(page.locator(".empty strong")).to_contain_text("No ")
+            await expect(page.locator(".empty strong")).to_contain_text(
+                "turned off" if section == "Snapshots" else "No "
+            )
 
         await rig.server.stop()
         await expect(alert).to_contain_text("Manager host1 is away since")

@@ -59,6 +59,8 @@ class TableCache:
             if tables.have_networks_changed(before, state):
                 self._workload_networks.clear()
                 self._on_all_nodes = None, frozenset()
+            elif before.has_dashboard != state.has_dashboard:
+                self._on_all_nodes = None, frozenset()
             self._state = state
         return state
 

@@ -2,6 +2,8 @@
 
 ROUTES_LABEL = "io.swarmpy.routes"
 """Defined here so that a node without routes can look for the label without importing its parser."""
+DASHBOARD_LABEL = "io.swarmpy.dashboard"
+"""The cluster's label with the dashboard's address, in the syntax of a route."""
 NAMESPACE_LABEL = "com.docker.stack.namespace"
 """Docker's label for the stack that an object belongs to."""
 ONE_OFF_LABEL = "io.swarmpy.one-off"

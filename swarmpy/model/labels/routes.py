@@ -149,6 +149,13 @@ class Settings(NamedTuple):
     """Bytes of a request's or a response's headers."""
     forwarded_host: bool = False
     """Whether tasks get a trusted proxy's X-Forwarded-Host, instead of one with the request's Host."""
+    dashboard: str = ""
+    """The dashboard's address as a route, or "" while it is off."""
+
+    @property
+    def dashboard_route(self) -> Route | None:
+        """The dashboard's host, with its `tls` and `allow`."""
+        return parse(self.dashboard)[0] if self.dashboard else None
 
     def origin(self, host: str, *, secure: bool) -> str:
         """Return SCHEME://HOST, with the port unless it is the usual one."""
@@ -447,7 +454,6 @@ def split_routes(text: str) -> list[str]:
 
 
 @lru_cache(maxsize=2048)
-@lru_cache(maxsize=2048)
 def parse(text: str) -> tuple[Route, ...]:
     """Parse the label's value. Raises ValueError."""
     parts = split_routes(text)
@@ -520,6 +526,17 @@ def _header_size(text: str) -> int:
     return int(match[1]) * 1024
 
 
+def _dashboard(text: str) -> str:
+    route = parse_route(text)
+    plain = Route(route.host, tls=route.tls, allow=route.allow)
+    if route != plain or route.tls not in (AUTO, INTERNAL) or route.host.startswith("*"):
+        raise ValueError(
+            f"{_quoted(text)} is not valid: use one host without a path, such as ops.example.com; the only "
+            "options are tls=internal and allow=NETWORK"
+        )
+    return format_routes([route])
+
+
 SETTINGS: dict[str, Callable[[str], Any]] = {
     "route-http-port": parse_port,
     "route-https-port": parse_port,
@@ -528,6 +545,7 @@ SETTINGS: dict[str, Callable[[str], Any]] = {
     "route-trusted-hops": _hops,
     "route-max-header-size": _header_size,
     "route-forwarded-host": _switch,
+    "dashboard": _dashboard,
 }
 """Parsers of the cluster's labels `io.swarmpy.NAME`, in the order of the fields of `Settings`."""
 

@@ -105,6 +105,7 @@ class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     trusted_hops: int = 1
     max_header_size: int = 64 * 1024
     forwarded_host: bool = False
+    dashboard: str = ""
     draining: tuple[str, ...] = ()
     """The IDs of the nodes that are drained or shutting down."""
     logs_senders: bool = False

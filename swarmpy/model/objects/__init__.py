@@ -115,7 +115,7 @@ from swarmpy.model.objects.tasks import (
     TaskHealth,
     TaskStatus,
 )
-from swarmpy.model.objects.users import Credential, StackGrants, User, UserRole
+from swarmpy.model.objects.users import Credential, Session, StackGrants, User, UserRole
 from swarmpy.model.objects.volumes import (
     BindContent,
     BindSource,
@@ -228,6 +228,7 @@ __all__ = [
     "RouteSetting",
     "Secret",
     "Service",
+    "Session",
     "SharedVolume",
     "SharingReason",
     "Snapshot",

@@ -83,6 +83,8 @@ class Certificate(Object, frozen=True, kw_only=True, tag="certificate"):
     ordered_at: tuple[int, ...] = ()
     """When recent orders were placed. Committed before each request, so that limits hold across leaders."""
     failure: OrderFailure | None = None
+    is_dashboard: bool = False
+    """Whether only managers get it. It never stands in for a route's of the same host, nor the reverse."""
 
     def __repr__(self) -> str:
         return f"Certificate(host={self.host!r}, issuer={self.issuer!r})"

@@ -18,6 +18,15 @@ class Credential(StrictStruct, frozen=True):
     expires_at: int = 0
 
 
+class Session(StrictStruct, frozen=True, kw_only=True):
+    """A sign-in to the dashboard: its SHA-256 (hex), that of the token that opened it, and wall-clock ns."""
+
+    digest: str
+    token: str
+    began_at: int
+    used_at: int
+
+
 UserRole = Literal["viewer", "deployer", "admin"]
 
 
@@ -35,6 +44,7 @@ class User(Object, frozen=True, kw_only=True, tag="user"):
     """The hosts that its docker contexts dial, which the managers' certificates must name."""
     stacks_added: tuple[tuple[str, int], ...] = ()
     """The stacks that it was given after its creation, and when (cluster time, ns)."""
+    sessions: tuple[Session, ...] = ()
 
     @property
     def is_suspended(self) -> bool:
@@ -42,12 +52,12 @@ class User(Object, frozen=True, kw_only=True, tag="user"):
         return bool(self.credentials) and all(one.digest.startswith(SUSPENDED) for one in self.credentials)
 
     def with_suspension(self, *, on: bool) -> User:
-        """Return the user with its credentials suspended, or valid again."""
+        """Return the user with its credentials suspended, or valid again. Its sessions end."""
         prefix = SUSPENDED if on else ""
         changed = (
             replace(one, digest=prefix + one.digest.removeprefix(SUSPENDED)) for one in self.credentials
         )
-        return replace(self, credentials=tuple(changed))
+        return replace(self, credentials=tuple(changed), sessions=())
 
 
 class StackGrants(Object, frozen=True, kw_only=True, tag="grant"):

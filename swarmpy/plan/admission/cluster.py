@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import AddPools, InitCluster, PauseRepairs, Result, UpdateCluster
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
+from swarmpy.model.labels import DASHBOARD_LABEL
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.network import addressing
 from swarmpy.model.objects import Cluster, Node, NodeStatus
@@ -67,7 +68,9 @@ def init(now: int, state: ClusterState, command: InitCluster) -> Admitted:
 
 def _check_routes(state: ClusterState, text: str) -> None:
     spec = swarm_view(text)
-    if any(key.startswith("io.swarmpy.route-") for key in spec.labels) or ports.has_routes(state):
+    if any(key.startswith(("io.swarmpy.route-", DASHBOARD_LABEL)) for key in spec.labels) or ports.has_routes(
+        state
+    ):
         check_settings(state, spec)
 
 

@@ -13,6 +13,7 @@ from swarmpy.plan.allocator.attachments import PREDEFINED, uses_ingress
 from swarmpy.plan.canary.staging import runs_other_program
 from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.http_routes import pages
+from swarmpy.plan.levels import require_gate
 from swarmpy.plan.lookup.routes import cluster_settings, is_waiting, taken
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.slots import new_task
@@ -35,10 +36,9 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         raise InvalidArgument(
             "a service on the network host, bridge or none cannot have routes: use an overlay network"
         )
-    if state.ingress_network() is None:
-        raise FailedPrecondition(
-            "routes need the ingress network: create one with 'swarmpy network create --ingress NAME'"
-        )
+    _require_ingress(state)
+    if (dashboard := settings.dashboard_route) and any(one.host == dashboard.host for one in spec.routes):
+        raise AlreadyExists(f"{dashboard.host} is the host of the dashboard: give the route another host")
     _check_claims(spec, state.service_named(spec.name), others)
     _check_default_port(state, spec)
     pages.check(state, spec)
@@ -76,8 +76,32 @@ def check_settings(state: ClusterState, spec: SwarmSpec) -> None:
             "--route-forwarded-host applies only to trusted proxies: name their networks with "
             "--route-trusted-proxies, or set it to false"
         )
+    dashboard = settings.dashboard_route
+    is_init = state.cluster is None
+    if dashboard and not is_init and settings.dashboard != cluster_settings(state).dashboard:
+        _check_dashboard(state, dashboard.host)
     if ports.has_routes(state):
         _check_free(state, _numbers(settings) - _numbers(cluster_settings(state)), state.services)
+    elif dashboard:
+        _check_free(state, _numbers(settings), state.services)
+
+
+def _check_dashboard(state: ClusterState, host: str) -> None:
+    """Refuse a host that a service has, or is about to get."""
+    require_gate(state, "dashboards at an address")
+    _require_ingress(state)
+    for service in state.services:
+        if any(route.host == host for route in (*service.view.routes, *service.requested.view.routes)):
+            raise AlreadyExists(
+                f"service {service.name} has a route for {host}: give the dashboard a host of its own"
+            )
+
+
+def _require_ingress(state: ClusterState) -> None:
+    if state.ingress_network() is None:
+        raise FailedPrecondition(
+            "routes need the ingress network: create one with 'swarmpy network create --ingress NAME'"
+        )
 
 
 def _numbers(settings: Settings) -> set[int]:

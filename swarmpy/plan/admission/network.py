@@ -88,6 +88,10 @@ def remove(_now: int, state: ClusterState, command: RemoveNetwork) -> Admitted:
     if network is None or network.view.removed:
         raise NotFound(f"network {command.network} not found")
     if network.view.ingress:
+        if state.has_dashboard:
+            raise FailedPrecondition(
+                "the dashboard needs the ingress network: first run 'swarmpy swarm update --dashboard none'"
+            )
         for service in state.services:
             if service.view.routes or any(port.publish_mode != "host" for port in service.ports):
                 raise FailedPrecondition(

@@ -73,8 +73,8 @@ def ingress_ports(state: ClusterState) -> dict[tuple[str, int], Service]:
 
 
 def has_routes(state: ClusterState) -> bool:
-    """Return whether any service has a route, so that every node's proxy takes its two ports."""
-    return any(service.view.routes for service in state.services.rows.values())
+    """Return whether a service or the dashboard has a route, so that every proxy takes its two ports."""
+    return state.has_dashboard or any(service.view.routes for service in state.services.rows.values())
 
 
 def route_ports(state: ClusterState) -> tuple[int, ...]:

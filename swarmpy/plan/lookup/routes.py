@@ -20,12 +20,14 @@ def cluster_routes(state: ClusterState) -> list[ServiceRoute]:
     """Return the routes in effect, sorted by host and path.
 
     Admission refuses conflicts, but an older version stored labels unchecked. The oldest service then wins.
+    No service has the dashboard's host, not even after an automatic rollback to a spec that names it.
     """
+    dashboard = cluster_settings(state).dashboard_route if state.has_dashboard else None
     found: dict[str, ServiceRoute] = {}
     tls: dict[str, str] = {}
     for service in sorted(state.services.rows.values(), key=lambda one: (one.created_at, one.id)):
         for route in service.view.routes:
-            if is_waiting(state, service, route):
+            if is_waiting(state, service, route) or (dashboard and route.host == dashboard.host):
                 continue
             if tls.setdefault(route.host, route.tls_text) == route.tls_text:
                 found.setdefault(route.address, ServiceRoute(service, route))

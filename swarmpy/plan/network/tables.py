@@ -25,6 +25,7 @@ from swarmpy.model.network.tunnels import DEFAULT_MTU as DEFAULT_TUNNEL_MTU
 from swarmpy.model.objects import ADOPTED_LABEL, Network, Node, Service, Task
 from swarmpy.plan import levels
 from swarmpy.plan.allocator import pools
+from swarmpy.plan.allocator.ports import has_routes
 from swarmpy.plan.network import target_ports
 from swarmpy.plan.network.gaps import interim_backends
 from swarmpy.plan.network.isolation import is_ingress_isolated
@@ -88,7 +89,7 @@ def build_table(state: ClusterState, network: Network) -> NetworkTable:
         avoided=_avoided_tasks(nodes, tasks),
         unavailable=tuple(node.id for node in nodes if spec.ingress and is_unavailable(node)),
     )
-    if spec.ingress and any(service.view.routes for service in state.services.rows.values()):
+    if spec.ingress and has_routes(state):
         return with_routes(state, table)
     return table
 
@@ -158,7 +159,7 @@ def workload_networks(state: ClusterState, node_id: str) -> frozenset[str]:
 def cluster_wide_networks(state: ClusterState) -> frozenset[str]:
     """Return the IDs of the networks on all nodes: the ingress network, once a port or route uses it."""
     ingress = state.ingress_network()
-    if ingress is not None and any(uses_ingress(service) for service in state.services.rows.values()):
+    if ingress is not None and (state.has_dashboard or any(map(uses_ingress, state.services.rows.values()))):
         return frozenset({ingress.id})
     return frozenset()
 

@@ -11,6 +11,8 @@ from swarmpy.plan.nodes.liveness import FLAPPING_WINDOW
 from swarmpy.plan.nodes.status import is_flapping, is_unresponsive, planned_reboot, was_refused
 from swarmpy.plan.problem_types import MINUTE, NOTIFY_DELAY, Facts, Problem, Status
 from swarmpy.plan.volumes import recovery
+from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
 UNDECIDED_DELAY = 2 * MINUTE
@@ -69,6 +71,28 @@ def node_status(node: Node, role: str) -> Status:
     if node.view.availability == "active":
         return Status("ok", "Ready")
     return Status("idle", "Drain" if node.view.availability == "drain" else "Paused")
+
+
+def shown_status(state: ClusterState, node: Node, role: str) -> Status:
+    """Return `node_status`, with what a drain has yet to take off the node."""
+    status = node_status(node, role)
+    if status.tone != "idle" or node.view.availability != "drain":
+        return status
+    volumes = state.volumes_on(node.id)
+    for volume in volumes:
+        if volume.move is not None and volume.move.phase != "failed":
+            target = node_name(state, volume.move.target)
+            return Status("busy", "Draining", f"volume {volume.name} is moving to {target}")
+    if any(TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING for task in state.tasks_on(node.id)):
+        return Status("busy", "Draining", "some of its tasks have yet to stop")
+    data = {one.name: one.users for one in volumes}
+    data |= {one.path: one.users for one in state.bind_sources if one.node_id == node.id}
+    if names := {name for name, users in data.items() if any(state.service_named(u.service) for u in users)}:
+        return Status("idle", "Drain", f"it still has the data of {listed(names)}")
+    condition = ", if the other managers keep a quorum" if role else ""
+    return Status(
+        "idle", "Drain", f"it has no tasks and no service's data: it can be switched off{condition}"
+    )
 
 
 def node_problems(facts: Facts) -> Iterator[Problem]:

@@ -13,6 +13,7 @@ from swarmpy.adapters.raft import RaftLog, RaftSettings
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.feature import Checkpoints
 from swarmpy.features.clones.feature import Clones
+from swarmpy.features.dashboard.feature import Dashboard
 from swarmpy.features.data_rollback.feature import DataRollback
 from swarmpy.features.disks.feature import DiskFailures, Disks
 from swarmpy.features.git.feature import Git
@@ -204,6 +205,7 @@ class SimDependencies:
             Addresses(dns=machine.sim.dns),
             WireGuard(lambda: machine.tunnel, lambda: machine.tunnel.table is not None),
             Users(),
+            Dashboard(server=None),
             OneOffs(SimConsoles(machine.dockerd)),
             Stacks(),
             History(),

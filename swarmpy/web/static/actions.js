@@ -12,8 +12,8 @@ const MAX_REPLICAS = 100000;
 
 // A deployer is sent only its own stacks, so an action that it has applies to everything on the page.
 export function button(label, onclick, isPossible = true, action = "deploy") {
-  if (store.session.read_only || !may(action)) return null;
-  return h("button", { key: label, onclick, disabled: !isPossible || Boolean(store.problem) }, label);
+  if (store.session.read_only || !may(action) || !isPossible) return null;
+  return h("button", { key: label, onclick, disabled: Boolean(store.problem) }, label);
 }
 
 export async function perform(path, body, message) {
@@ -71,14 +71,9 @@ function rollBack(service) {
       h("p", "This returns the service to its previous spec."),
       details.data ? preview() : loading(details.error),
     ],
-    submit() {
-      if (!details.data) throw new Error("The changes have not loaded yet.");
-      return perform(
-        `services/${service.id}/rollback`,
-        { revision: details.data.revision },
-        `Rolling back ${service.name}`,
-      );
-    },
+    isReady: () => details.data?.changes.length > 0,
+    submit: () =>
+      perform(`services/${service.id}/rollback`, { revision: details.data.revision }, `Rolling back ${service.name}`),
   });
 }
 
@@ -94,6 +89,7 @@ function drain(node) {
     verb: "Drain",
     danger: true,
     body: () => (preview.data ? impact(preview.data) : loading(preview.error)),
+    isReady: () => Boolean(preview.data),
     submit: () => perform(`nodes/${node.id}/drain`, {}, `Draining ${node.name}`),
   });
 }
@@ -107,9 +103,13 @@ function activate(node) {
   });
 }
 
-export const serviceActions = (service) => [
-  service.mode === "replicated" && button("Scale", () => scale(service)),
+export const taskActions = (service) => [
+  button("Scale", () => scale(service), service.can_scale),
   button("Restart", () => restart(service)),
+];
+
+export const serviceActions = (service) => [
+  taskActions(service),
   !service.job && button("Roll back", () => rollBack(service), service.can_roll_back),
 ];
 

@@ -1,42 +1,106 @@
-// Requests to the dashboard's server, with the token.
+// Requests to the dashboard's server, with the token of `swarmpy dashboard` or else with a session.
 
 const TOKEN_KEY = "swarmpy.token";
+const SESSION_TIMEOUT = 10_000;
+const DOWNLOAD_LIFETIME = 60_000;
+
+/** Whether the cluster serves the page, so that users sign in. `swarmpy dashboard` has no TLS. */
+export const isHosted = location.protocol === "https:";
 
 /** Move the token from the address bar to storage, which unlike a cookie belongs to this port alone. */
 export function adoptToken() {
   const found = /^#token=([\w-]+)$/.exec(location.hash);
   if (!found) return;
-  localStorage.setItem(TOKEN_KEY, found[1]);
+  if (!isHosted) localStorage.setItem(TOKEN_KEY, found[1]); // a link must not choose the visitor's session
   history.replaceState(null, "", "#/");
 }
 
 const token = () => localStorage.getItem(TOKEN_KEY) ?? "none";
+const failure = (message, status) => Object.assign(new Error(message), { status });
 
-/** GET a path, or POST `body` to it. Throws an Error with a `status`, which is 0 if nothing answered. */
-export async function request(path, body) {
-  const options = { headers: { Authorization: `Bearer ${token()}` } };
+async function send(path, body, { credential = token(), signal } = {}) {
+  const options = { headers: { Authorization: `Bearer ${credential}` }, credentials: "omit", signal };
   if (body) {
     // Under the page's own policy, no-referrer, a browser may send `Origin: null`.
     Object.assign(options, { method: "POST", body: JSON.stringify(body), referrerPolicy: "strict-origin" });
     options.headers["Content-Type"] = "application/json";
   }
   const response = await fetch(`/api/${path}`, options).catch(() => null);
+  if (response?.ok) return response;
   const reply = await response?.json().catch(() => null);
-  if (response?.ok && reply) return reply;
-  const message = reply?.message ?? response?.statusText ?? "The dashboard's server is not responding.";
-  throw Object.assign(new Error(message), { status: response?.status ?? 0 });
+  throw failure(reply?.message ?? "The dashboard's server is not responding.", response?.status ?? 0);
 }
 
-/** Pass each message of a stream to `onMessage`. Resolves when the stream ends or `signal` aborts. */
-export function stream(path, onMessage, signal) {
+/** GET a path, or POST `body` to it. Throws an Error with a `status`, which is 0 if nothing answered. */
+export async function request(path, body, options) {
+  const reply = await (await send(path, body, options)).json().catch(() => null);
+  if (!reply) throw failure("The dashboard's server is not responding.", 0);
+  return reply;
+}
+
+/** POST `body` to a path, and save the reply under `name`. `onProgress` gets the number of bytes so far. */
+export async function download(path, body, name, onProgress) {
+  const response = await send(path, body);
+  let received = 0;
+  const counter = new TransformStream({
+    transform(chunk, controller) {
+      onProgress((received += chunk.length));
+      controller.enqueue(chunk);
+    },
+  });
+  const content = await new Response(response.body.pipeThrough(counter)).blob().catch(() => null);
+  if (!content) throw failure("The download was interrupted.", 0);
+  const href = URL.createObjectURL(content.slice(0, content.size, "application/octet-stream"));
+  const isArchive = response.headers.get("Content-Type") === "application/x-tar";
+  Object.assign(document.createElement("a"), { href, download: isArchive ? `${name}.tar` : name }).click();
+  setTimeout(() => URL.revokeObjectURL(href), DOWNLOAD_LIFETIME);
+}
+
+/** Return what the server says of the connection. A session that it refuses is forgotten. */
+export async function checkSession() {
+  const credential = localStorage.getItem(TOKEN_KEY);
+  if (isHosted && !credential) throw failure("Sign in first.", 401);
+  try {
+    return await request("session", null, { signal: AbortSignal.timeout(SESSION_TIMEOUT) });
+  } catch (error) {
+    if (isHosted && error.status === 401 && credential === token()) localStorage.removeItem(TOKEN_KEY);
+    throw error;
+  }
+}
+
+/** Exchange a user's token for a session. The token is not kept. */
+export async function signIn(userToken) {
+  const credential = /^[\w-]+$/.test(userToken) ? userToken : "none";
+  localStorage.setItem(TOKEN_KEY, (await request("sign-in", {}, { credential })).session);
+}
+
+/** End the session on the managers, and only then forget it. */
+export async function signOut() {
+  await request("sign-out", {}).catch((error) => error.status === 401 || Promise.reject(error));
+  localStorage.removeItem(TOKEN_KEY);
+}
+
+/**
+ * Pass each message of a stream to `onMessage`. Resolves when the stream ends, `signal` aborts, or nothing has
+ * arrived for `silence` ms. A connection to a machine that has lost power would otherwise stay open for minutes.
+ */
+export function stream(path, onMessage, signal, silence) {
   return new Promise((resolve) => {
-    const socket = new WebSocket(`ws://${location.host}/api/${path}`, ["swarmpy", token()]);
-    const close = () => socket.close();
-    signal?.addEventListener("abort", close);
-    socket.onmessage = (event) => onMessage(JSON.parse(event.data));
-    socket.onclose = () => {
+    const socket = new WebSocket(`${isHosted ? "wss" : "ws"}://${location.host}/api/${path}`, ["swarmpy", token()]);
+    let timer = silence && setTimeout(close, silence);
+    function close() {
+      clearTimeout(timer);
       signal?.removeEventListener("abort", close);
+      socket.onmessage = null;
+      socket.close();
       resolve();
+    }
+    signal?.addEventListener("abort", close);
+    socket.onclose = close;
+    socket.onmessage = (event) => {
+      clearTimeout(timer);
+      timer = silence && setTimeout(close, silence);
+      onMessage(JSON.parse(event.data));
     };
   });
 }

@@ -3,11 +3,11 @@
 // A view is a function of ({id, signal}) that returns a render function. It keeps its state in that closure, and
 // `signal` aborts when the user leaves it.
 
-import { adoptToken } from "./api.js";
+import { adoptToken, isHosted } from "./api.js";
 import { empty, loading, tag } from "./components.js";
 import { overlays } from "./dialog.js";
 import { h, patch } from "./dom.js";
-import { capitalize, dayAndTime, number, toDate } from "./format.js";
+import { capitalize, dayAndTime, number, toDate, zone } from "./format.js";
 import { icon } from "./icons.js";
 import { listenForKeys, showShortcuts } from "./keyboard.js";
 import { connect, may, onRefresh, refresh, store } from "./store.js";
@@ -21,8 +21,10 @@ import { routesView } from "./views/routes.js";
 import { secretsView } from "./views/secrets.js";
 import { serviceView } from "./views/service.js";
 import { servicesView } from "./views/services.js";
+import { signInPage, signOutButton } from "./views/sign-in.js";
 import { snapshotsView } from "./views/snapshots.js";
-import { stacksView, stackView } from "./views/stacks.js";
+import { stackView } from "./views/stack.js";
+import { stacksView } from "./views/stacks.js";
 import { timelineView } from "./views/timeline.js";
 import { volumesView } from "./views/volumes.js";
 
@@ -42,7 +44,10 @@ const SECTIONS = [
 ];
 const PROBLEMS = {
   token: ["Access token needed", "Open the full URL that “swarmpy dashboard” printed. It changes at every start."],
-  server: ["Disconnected from the dashboard", "Check that “swarmpy dashboard” is still running."],
+  server: [
+    "Disconnected from the dashboard",
+    isHosted ? "No manager with a quorum answers at this address." : "Check that “swarmpy dashboard” is still running.",
+  ],
 };
 const THEME_KEY = "swarmpy.theme";
 
@@ -110,8 +115,10 @@ function sidebar() {
       h("span.connection", { class: tone, title: store.session?.host }, state),
       store.permissions && tag(`${store.permissions.user} (${store.permissions.role})`),
       store.session?.read_only && tag("Read-only"),
+      tag(`Times in ${zone()}`),
       tool("keyboard", "Keyboard shortcuts", () => showShortcuts(SECTIONS)),
       tool("theme", "Switch between light and dark", toggleTheme),
+      isHosted && signOutButton(),
     ),
   );
 }
@@ -144,6 +151,10 @@ function content() {
 }
 
 function render() {
+  if (isHosted && store.problem?.kind === "token") {
+    document.title = "Sign in · swarmpy";
+    return patch(document.getElementById("app"), [signInPage()]);
+  }
   const focusMain = () => document.querySelector("main").focus({ preventScroll: true });
   patch(document.getElementById("app"), [
     h("button.skip", { onclick: focusMain }, "Skip to content"),

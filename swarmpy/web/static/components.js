@@ -1,7 +1,7 @@
 // Building blocks that the views share.
 
 import { h } from "./dom.js";
-import { ago, capitalize, number, toDate } from "./format.js";
+import { ago, capitalize, dateAndTime, number, toDate } from "./format.js";
 import { icon } from "./icons.js";
 import { refresh, store } from "./store.js";
 
@@ -37,11 +37,8 @@ export function time(value) {
   return date > 0 ? h("time", { datetime: date.toISOString(), title: date.toString() }, ago(date)) : none();
 }
 
-/** Show an RFC 3339 time in full, for one that is in the future or that a command takes. */
-export function utc(value) {
-  if (!value) return none();
-  return h("time", { datetime: value, title: toDate(value).toString() }, `${value.slice(0, 19).replace("T", " ")} UTC`);
-}
+/** Show an RFC 3339 time in full, with the browser's zone. */
+export const fullTime = (value) => (value ? h("time", { datetime: value }, dateAndTime(toDate(value))) : none());
 
 export function pageHeader({ title, parent, status, subtitle, actions }) {
   return h(
@@ -88,8 +85,16 @@ export function stat(label, value, ...rest) {
   );
 }
 
-/** A command to copy. A click selects all of it. */
-export const command = (text) => h("code.command", text);
+/** A command with a button that copies it. It wraps between words only. */
+export function command(text) {
+  const words = text.split(" ").map((word, index) => [index > 0 && " ", h("span", word)]);
+  async function onclick({ currentTarget: button }) {
+    await navigator.clipboard.writeText(text);
+    button.title = "Copied";
+  }
+  const copy = h("button.plain", { type: "button", "aria-label": "Copy the command", onclick }, icon("copy"));
+  return h("span.copyable", h("code.command", words), copy);
+}
 
 /** A list of [term, description] pairs. */
 export const facts = (pairs) =>

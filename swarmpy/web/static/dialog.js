@@ -13,11 +13,21 @@ let serial = 0;
 
 /**
  * Open a dialog with a `title` and a `body` function. With `submit`, it asks for confirmation: the button named
- * `verb` calls `submit(form)`, and the dialog shows the error if that fails.
+ * `verb` calls `submit(form)`, and the dialog shows the error if that fails. The button is disabled unless
+ * `isReady()`, and `progress()` is shown while it works. Returns a signal that aborts when the dialog closes.
  */
 export function openDialog(options) {
-  current = { ...options, key: serial++, busy: false, error: "" };
+  current?.controller.abort();
+  current = {
+    isReady: () => true,
+    ...options,
+    key: serial++,
+    busy: false,
+    error: "",
+    controller: new AbortController(),
+  };
   refresh();
+  return current.controller.signal;
 }
 
 /** Show a message. One with warnings stays until it is dismissed. */
@@ -35,7 +45,7 @@ function dismiss(item) {
 
 async function submit(dialog, event) {
   event.preventDefault();
-  if (dialog.busy) return;
+  if (dialog.busy || !dialog.isReady()) return;
   const form = event.target;
   Object.assign(dialog, { busy: true, error: "" });
   refresh();
@@ -52,6 +62,7 @@ async function submit(dialog, event) {
 
 function renderDialog(dialog) {
   const onclose = () => {
+    dialog.controller.abort();
     if (current === dialog) current = null;
     refresh();
   };
@@ -67,13 +78,21 @@ function renderDialog(dialog) {
       "form",
       { onsubmit: (event) => submit(dialog, event) },
       h("h2", { id: "dialog-title" }, dialog.title),
-      h("div.body", dialog.body()),
+      h(
+        "div.body",
+        dialog.body(),
+        dialog.busy && dialog.progress && h("p.muted", { role: "status" }, dialog.progress()),
+      ),
       h("div.error", { role: "alert" }, dialog.error && notice("bad", dialog.error)),
       h(
         "footer",
         h("button", { type: "button", onclick: cancel }, dialog.submit ? "Cancel" : "Close"),
         dialog.submit &&
-          h("button.primary", { class: dialog.danger && "danger", "aria-disabled": String(dialog.busy) }, dialog.verb),
+          h(
+            "button.primary",
+            { class: dialog.danger && "danger", disabled: !dialog.isReady(), "aria-disabled": String(dialog.busy) },
+            dialog.verb,
+          ),
       ),
     ),
   );

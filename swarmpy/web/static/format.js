@@ -20,6 +20,15 @@ export function bytes(value) {
 export const toDate = (time) => new Date(typeof time === "number" ? time / 1e6 : time);
 export const clock = (date) => date.toTimeString().slice(0, 8);
 
+/** The name of the browser's zone, in which all times are shown. */
+export const zone = (date = new Date()) =>
+  new Intl.DateTimeFormat("en", { timeZoneName: "short" }).formatToParts(date).at(-1).value;
+
+export function dateAndTime(date) {
+  const day = [date.getFullYear(), date.getMonth() + 1, date.getDate()].map((part) => `${part}`.padStart(2, "0"));
+  return `${day.join("-")} ${clock(date)} ${zone(date)}`;
+}
+
 /** The local time, with its day unless that is today. */
 export function dayAndTime(date) {
   if (date.toDateString() === new Date().toDateString()) return clock(date);

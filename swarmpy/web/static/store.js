@@ -1,10 +1,11 @@
 // The page's copy of the cluster, kept current by the server's feed, and data that views load on demand.
 
-import { request, sleep, stream } from "./api.js";
+import { checkSession, isHosted, request, sleep, stream } from "./api.js";
 
 const TABLES = ["nodes", "services", "tasks", "networks", "secrets", "configs", "problems"];
 const MAX_EVENTS = 500;
 const RETRY_DELAY = 1000;
+const SILENCE_TIMEOUT = 20_000; // the server reports on its own connection at least every 15 s
 const collator = new Intl.Collator("en", { numeric: true });
 
 export const store = {
@@ -69,6 +70,9 @@ export function where(table, field, value) {
 }
 
 function apply(message) {
+  const own = message.permissions?.stacks;
+  const isAtStart = !store.loaded && ["", "#/"].includes(location.hash);
+  if (isAtStart && own?.length === 1) location.replace(`#/stacks/${encodeURIComponent(own[0])}`);
   if (message.reset) Object.assign(store, { loaded: true, events: [] });
   for (const table of TABLES) {
     if (message.reset) store[table].clear();
@@ -94,21 +98,22 @@ function apply(message) {
 export async function connect() {
   for (;;) {
     try {
-      store.session = await request("session");
-      await stream("feed", apply);
+      store.session = await checkSession();
+      await stream("feed", apply, null, isHosted && SILENCE_TIMEOUT);
       store.problem = { kind: "server" };
     } catch (error) {
       store.problem = { kind: error.status === 401 ? "token" : "server" };
+      if (isHosted && error.status === 401 && store.session) location.reload(); // which forgets all that it showed
     }
     refresh();
     await sleep(RETRY_DELAY);
   }
 }
 
-/** Load `path` once, into the `data` or `error` of the object that is returned. */
-export function load(path) {
+/** Make one request, into the `data` or `error` of the object that is returned. */
+export function load(path, body) {
   const result = {};
-  request(path)
+  request(path, body)
     .then(
       (data) => (result.data = data),
       (error) => (result.error = error.message),

@@ -77,6 +77,9 @@ def _setting(name: str, metavar: str, help_text: str) -> Flag:
 
 
 SETTING_FLAGS = (
+    _setting(
+        "dashboard", "host", "Serve the dashboard on the managers, as HOST[,tls=internal][,allow=NETWORK]"
+    ),
     _setting("route-forwarded-host", "boolean", "Pass on trusted proxies' X-Forwarded-Host: true or false"),
     _setting("route-http-port", "port", "Port on which every node serves routes over HTTP, by default 80"),
     _setting("route-https-port", "port", "Port on which every node serves routes over HTTPS, by default 443"),

@@ -24,7 +24,9 @@ def may_differ(before: ClusterState, after: ClusterState) -> bool:
 def has_routes(state: ClusterState) -> bool:
     """Return whether there is a route, or a certificate of a former one."""
     services = state.services.rows.values()
-    return bool(len(state.certificates)) or any(ROUTES_LABEL in service.spec for service in services)
+    if state.has_dashboard or len(state.certificates):
+        return True
+    return any(ROUTES_LABEL in service.spec for service in services)
 
 
 async def issue_certificates(leader: LeaderContext, acme: Acme) -> None:

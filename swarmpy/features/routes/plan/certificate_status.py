@@ -27,8 +27,10 @@ class CertificateStatus:
     """When the next order or renewal is due; 0 if one is under way or the operator must act."""
 
 
-def certificate_status(now: int, state: ClusterState, service: Service, route: Route) -> CertificateStatus:
-    """Return the status for a route of `cluster_routes`. `now` is the wall clock."""
+def certificate_status(
+    now: int, state: ClusterState, service: Service | None, route: Route
+) -> CertificateStatus:
+    """Return the status for a route of `certificates.by_host`. `now` is the wall clock."""
     if route.tls == OFF:
         return CertificateStatus("off")
     item = certificates.needed_by(state, service, route)

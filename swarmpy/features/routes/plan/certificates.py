@@ -6,7 +6,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.routes import AUTO, OFF, SECRET, Route
 from swarmpy.model.objects import AcmeAccount, Certificate, Secret, Service
 from swarmpy.model.specs.dns_provider import DnsProvider, read_dns_provider
-from swarmpy.plan.lookup.routes import cluster_routes
+from swarmpy.plan.lookup.routes import cluster_routes, cluster_settings
 from swarmpy.state.cluster_state import ClusterState
 
 NO_ACCOUNT = (
@@ -37,26 +37,41 @@ def secret_of(state: ClusterState, item: Certificate) -> Secret | None:
     return state.named(SECRET_KIND, name) if kind == SECRET else None
 
 
-def needed_by(state: ClusterState, service: Service, route: Route) -> Certificate:
-    """Return the stored certificate for a route with TLS, or an empty one with version 0."""
+def needed_by(state: ClusterState, service: Service | None, route: Route) -> Certificate:
+    """Return the stored certificate for a route with TLS, or an empty one with version 0.
+
+    The route without a service is the dashboard's.
+    """
     issuer = route.tls
-    if route.tls == SECRET:
+    if service and route.tls == SECRET:
         issuer = f"{SECRET}:{secret_name(state, service, route)}"
     elif route.tls == AUTO and state.cluster and state.cluster.acme:
         issuer = state.cluster.acme.directory
-    key = derive_id("certificate", issuer, route.host)
-    return state.certificates.get(key) or Certificate(id=key, host=route.host, issuer=issuer)
+    key = derive_id("certificate" if service else "dashboard", issuer, route.host)
+    empty = Certificate(id=key, host=route.host, issuer=issuer, is_dashboard=service is None)
+    return state.certificates.get(key) or empty
+
+
+def by_host(state: ClusterState) -> dict[str, tuple[Service | None, Route]]:
+    """Return the first route of each host with its service, and the dashboard's without one."""
+    found: dict[str, tuple[Service | None, Route]] = {}
+    for service, route in cluster_routes(state):
+        found.setdefault(route.host, (service, route))
+    if dashboard := cluster_settings(state).dashboard_route:
+        found[dashboard.host] = None, dashboard
+    return found
 
 
 def needed(state: ClusterState) -> dict[str, Certificate]:
     """Return `needed_by` for each host with TLS."""
-    routes = {route.host: (service, route) for service, route in reversed(cluster_routes(state))}
+    routes = by_host(state)
     return {host: needed_by(state, *routes[host]) for host in sorted(routes) if routes[host][1].tls != OFF}
 
 
 def served(state: ClusterState, item: Certificate) -> Certificate | None:
     """Return `item` if it has been issued. Until then, a host keeps the certificate of its last issuer."""
-    others = (one for one in state.certificates_of(item.host) if one.chain)
+    issued = (one for one in state.certificates_of(item.host) if one.chain)
+    others = (one for one in issued if one.is_dashboard == item.is_dashboard)
     return item if item.chain else max(others, key=lambda one: one.received_at, default=None)
 
 

@@ -7,17 +7,20 @@ from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 from swarmpy.plan.problems.certificates import expiry_text, is_ending
 from swarmpy.plan.releases.history import stack_of
 lazy from swarmpy.features.routes.plan.certificate_status import certificate_status
-lazy from swarmpy.plan.lookup.routes import cluster_routes
+lazy from swarmpy.features.routes.plan.certificates import by_host
 
 ORDER_DELAY = 10 * MINUTE
 """How long orders may fail before that is notified. A DNS record may still be on its way."""
+_ROUTE_FIX = "see 'swarmpy route ls'; renew a certificate of your own with 'swarmpy secret update'"
+_DASHBOARD_FIX = "point the name at the managers, or add tls=internal to the dashboard's address"
 
 
 def route_problems(facts: Facts) -> Iterator[Problem]:
     """Yield the hosts whose certificate is missing, expired, about to expire or not being renewed."""
-    if not any(ROUTES_LABEL in service.spec for service in facts.state.services.rows.values()):
+    is_routed = any(ROUTES_LABEL in service.spec for service in facts.state.services.rows.values())
+    if not (is_routed or facts.state.has_dashboard):
         return
-    for host, (service, route) in {item.route.host: item for item in cluster_routes(facts.state)}.items():
+    for host, (service, route) in by_host(facts.state).items():
         status = certificate_status(facts.wall, facts.state, service, route)
         ending = bool(status.not_after) and is_ending(facts.wall, status.not_before, status.not_after)
         labels = {
@@ -35,8 +38,8 @@ def route_problems(facts: Facts) -> Iterator[Problem]:
             severity="critical" if ending or not status.not_after else "warning",
             label=labels.get(status.state, "Certificate expiring"),
             detail="; ".join(filter(None, (status.error, expiry))),
-            fix="see 'swarmpy route ls'; renew a certificate of your own with 'swarmpy secret update'",
-            link=f"services/{service.id}",
-            stack=stack_of(service),
+            fix=_ROUTE_FIX if service else _DASHBOARD_FIX,
+            link=f"services/{service.id}" if service else "routes",
+            stack=stack_of(service) if service else "",
             delay=MINUTE if ending else ORDER_DELAY,
         )

@@ -12,7 +12,7 @@ from swarmpy.features.snapshots.plan.store_problems import is_password_at_risk
 from swarmpy.features.status.plan.findings import Finding, is_selected, parent_of, verdict
 from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.problem_types import Facts
-from swarmpy.plan.problems.nodes import majority, manager_role, managers_of, node_status
+from swarmpy.plan.problems.nodes import majority, manager_role, managers_of, shown_status
 from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 
@@ -36,7 +36,7 @@ def nodes(facts: Facts, silent: Mapping[str, str]) -> list[Json]:
     rows = []
     for node in sorted(facts.state.nodes, key=lambda node: node.hostname):
         role = manager_role(node, facts.leader, facts.reachable)
-        status = "silent" if node.id in silent else node_status(node, role).label.lower()
+        status = "silent" if node.id in silent else shown_status(facts.state, node, role).label.lower()
         rows.append({"name": node.hostname, "role": node.role.api_name, "status": status})
     return rows
 
@@ -79,7 +79,12 @@ def stack_names(state: ClusterState) -> set[str]:
 def stacks(state: ClusterState, selected: str) -> list[Json]:
     """Render the stacks, each with its latest release."""
     return [
-        {"name": name, "preview_of": parent_of(state, name), "release": _release(state, name)}
+        {
+            "name": name,
+            "preview_of": parent_of(state, name),
+            "clone_of": state.clones[name].source if name in state.clones else "",
+            "release": _release(state, name),
+        }
         for name in sorted(stack_names(state))
         if is_selected(state, name, selected)
     ]

@@ -52,6 +52,11 @@ def check(state: ClusterState, digest: str, now: int) -> tuple[User | None, str]
     return user, "replaced" if is_replaced else ""
 
 
+def access_of(user: User | None) -> object:
+    """Return what an open stream depends on, so that it can be ended when that changes."""
+    return user and (user.id, user.role, user.stacks, user.grants)
+
+
 class Authenticator:
     """Checks credentials against the leader's state. `leader_seconds` is how long that may take."""
 

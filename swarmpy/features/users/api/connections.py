@@ -27,7 +27,13 @@ from swarmpy.api.proxy.passthrough import LINGER_TIMEOUT, ConnectionRouter, is_c
 from swarmpy.api.request import MAX_BODY_BYTES
 from swarmpy.api.router import Request
 from swarmpy.client.tls_connection import TlsConnection
-from swarmpy.features.users.api.authentication import Authenticator, NotServedError, check, credential_digest
+from swarmpy.features.users.api.authentication import (
+    Authenticator,
+    NotServedError,
+    access_of,
+    check,
+    credential_digest,
+)
 from swarmpy.features.users.api.relay import relay
 from swarmpy.features.users.api.settings import ListenerSettings, spare_connection
 from swarmpy.model.audit import Caller
@@ -101,7 +107,7 @@ class Connections:
                 refusal = "off"
             else:
                 user, refusal = check(state, connection.digest, now)
-            if (refusal or _access(user) != _access(connection.user)) and not connection.spared:
+            if (refusal or access_of(user) != access_of(connection.user)) and not connection.spared:
                 connection.tls.abort()
 
     async def check(self) -> None:
@@ -292,10 +298,6 @@ class Connections:
 
 def _is_listening(state: ClusterState) -> bool:
     return bool(state.cluster and state.cluster.api and state.cluster.api.port)
-
-
-def _access(user: User | None) -> object:
-    return user and (user.id, user.role, user.stacks, user.grants)
 
 
 def _refuse(tls: TlsConnection, error: HttpError) -> None:

@@ -20,6 +20,7 @@ from swarmpy.model.objects import Credential, User, UserRole
 from swarmpy.model.specs import SECOND
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.users import pki
+lazy from swarmpy.plan.lookup.routes import cluster_settings
 
 _Duration = Annotated[int, msgspec.Meta(ge=0, le=100 * 366 * 24 * 3600 * SECOND)]
 
@@ -96,6 +97,10 @@ class UsersApi:
         with plain_errors():
             check_name(params.name)
         state = await self._context.control().read_state()
+        if state.has_dashboard and state.cluster and state.cluster.api is None:  # a token names the root
+            cert, key = pki.create_root(self._context.clock.now())
+            await self._submit(c.UpdateApi(cert=cert, key=key))
+            state = await self._context.control().read_state()
         credentials, reply = self._issue(state, params.name, params.docker_host)
         user = User(
             id=self._context.new_id(),
@@ -191,6 +196,9 @@ class UsersApi:
         token = user_tokens.make_token(pki.digest(api.cert), secret)
         credentials: tuple[Credential, ...] = (Credential(user_tokens.digest(token.encode())),)
         reply: render.Json = {"Token": token, "Port": api.port}
+        settings = cluster_settings(state)
+        if dashboard := settings.dashboard_route:
+            reply["Dashboard"] = settings.url(dashboard)
         if host:
             if pki.host_name(host) is None:
                 raise HttpError(400, f"invalid host {host!r}: use a manager's DNS name or IP address")

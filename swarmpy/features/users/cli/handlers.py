@@ -80,6 +80,10 @@ def _advertised(client: Client) -> str:
 
 def _print_token(reply: Json) -> None:
     echo(reply["Token"])
+    if url := reply.get("Dashboard"):
+        cli = ", or pass it in SWARMPY_TOKEN" if reply["Port"] else ""
+        warn(f"This token is not shown again. Sign in with it at {url}{cli}.")
+        return
     warn("This token is not shown again. Pass it in SWARMPY_TOKEN, or to 'swarmpy context create'.")
     if not reply["Port"]:
         warn("Warning: the API listener is off: turn it on with 'swarmpy swarm update --api-port 2376'")

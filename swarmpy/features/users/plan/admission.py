@@ -30,7 +30,7 @@ _STACK = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 
 
 def _update_listener(_now: int, state: ClusterState, command: c.UpdateApi) -> Admitted:
-    revoked = (replace(user, credentials=(), hosts=()) for user in state.users if command.rotate)
+    revoked = (replace(user, credentials=(), hosts=(), sessions=()) for user in state.users if command.rotate)
     return [_update_api(state, command), *(Put(user, "API root rotated") for user in revoked)], c.Result()
 
 
@@ -88,7 +88,7 @@ def _updated(user: User, command: c.UpdateUser) -> User:
     )
     kept = tuple(old for old in retiring if old.expires_at > rotation.at)
     hosts = {*rotation.hosts, *(user.hosts if kept else ())}
-    return replace(user, credentials=(*rotation.credentials, *kept), hosts=tuple(sorted(hosts)))
+    return replace(user, credentials=(*rotation.credentials, *kept), hosts=tuple(sorted(hosts)), sessions=())
 
 
 def _edited(noun: str, items: tuple[str, ...], add: Iterable[str], remove: Iterable[str]) -> tuple[str, ...]:

@@ -156,7 +156,7 @@ export class LogPanel {
       this.#frozen ? "Follow" : "Pause",
     );
     const search = this.#searchHistory();
-    const scope = "The history is searched for this exact text, and gives each task’s last 200 matches.";
+    const scope = "The history is searched for this whole text, and gives each task’s last 200 matches.";
     return [
       search?.error && notice("warn", `Only the latest lines were searched: ${search.error}`),
       search?.data?.notices.map((text) => notice("warn", capitalize(text))),

@@ -20,7 +20,7 @@ import {
 import { h } from "../dom.js";
 import { bytes, capitalize, count, number, rounded, sum } from "../format.js";
 import { severity, taskStatus } from "../health.js";
-import { byName, poll, sorted, store, where } from "../store.js";
+import { byName, may, poll, sorted, store, where } from "../store.js";
 import { markLegend, recorded } from "./history.js";
 import { legend, tiles } from "./tiles.js";
 import { rangePicker } from "./timeline.js";
@@ -160,7 +160,8 @@ export function nodeView({ id, signal }) {
         subtitle: `${roleOf(node)} · ${node.address}`,
         actions: nodeActions(node),
       }),
-      status.detail && notice(status.tone, capitalize(status.detail)),
+      // Only an admin is sent all tasks and volumes, from which a drain's end follows.
+      status.detail && (status.tone !== "idle" || may("admin")) && notice(status.tone, capitalize(status.detail)),
       h(
         "div.columns",
         card("Details", null, details),

@@ -8,13 +8,15 @@ import { cached, may, poll, sorted, store, where } from "../store.js";
 import { eventDetails, eventSubject, eventTitle } from "./events.js";
 import { roleOf } from "./nodes.js";
 import { rolloutMeter } from "./services.js";
+import { sitesCard } from "./sites.js";
 import { legend, tiles } from "./tiles.js";
 
 const MAX_ROWS = 6;
 const MAX_NODES = 8;
+const MAX_SITES = 10;
 const INTERVAL = 10_000;
 const BACKGROUND_INTERVAL = 60_000;
-const VERDICTS = { ok: "ok", problems: "bad", unknown: "warn" };
+export const VERDICTS = { ok: "ok", problems: "bad", unknown: "warn" };
 const UNKNOWN = { verdict: "unknown", headline: "Cannot tell whether all is well." };
 
 const more = (path, text) => h("a.more", { href: `#/${path}` }, text);
@@ -146,6 +148,7 @@ function eventsCard() {
 
 export function overviewView({ signal }) {
   const [problems, risks] = [new Listing("problems", MAX_ROWS), new Listing("risks", MAX_ROWS)];
+  const sites = new Listing("sites", MAX_SITES);
   viewers += 1;
   signal.addEventListener("abort", () => (viewers -= 1));
   return () => {
@@ -161,6 +164,7 @@ export function overviewView({ signal }) {
         h("span", h("strong", headline), error && !store.problem && ` ${capitalize(error)}`),
       ),
       totals(data),
+      sitesCard(sites, data),
       h(
         "div.columns",
         h("div.column", problemsCard(problems, data.problems), risksCard(risks, data.risks)),

@@ -1,15 +1,30 @@
-// A stack's releases and snapshots on one line of time, with the way back to each. The page restores no data itself.
+// A stack's releases and snapshots on one line of time, with the way back to each.
 
 import { button, perform } from "../actions.js";
-import { badge, card, command, empty, errorLine, Listing, loading, mono, muted, none, notice } from "../components.js";
+import {
+  badge,
+  card,
+  command,
+  empty,
+  errorLine,
+  fullTime,
+  Listing,
+  loading,
+  mono,
+  muted,
+  none,
+  notice,
+} from "../components.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { capitalize, count, dayAndTime, number, sum, toDate } from "../format.js";
+import { capitalize, count, number, sum } from "../format.js";
 import { load, may, poll, where } from "../store.js";
+import { downloadFile, returnWithData } from "./stack-data.js";
 import { changesTable } from "./settings.js";
 import { status } from "./snapshots.js";
 
 const INTERVAL = 3000;
+const BUILD_INTERVAL = 1000;
 const PAGE_SIZE = 20;
 const REASONS = { request: "On request", replaced: "Data that was replaced", removed: "Data that was removed" };
 const TONES = { running: "busy", succeeded: "ok", failed: "bad", superseded: "idle" };
@@ -49,9 +64,15 @@ function showLastLines(path, release) {
 }
 
 function showBuildLog(path, build) {
-  const result = load(`${path}/builds/${build.number}`);
-  const body = () => (result.data ? output(result.data.log.split("\n")) : loading(result.error));
-  openDialog({ title: `Log of build ${build.number}`, body });
+  const body = () => {
+    if (!result.data) return loading(result.error);
+    const state = badge({ tone: TONES[result.data.state] ?? "busy", label: capitalize(result.data.state) });
+    const log = output(result.data.log.split("\n"));
+    log.after = (element) => !result.data.ended_at && (element.scrollTop = element.scrollHeight);
+    return [h("p", state), log];
+  };
+  const signal = openDialog({ title: `Log of build ${build.number}`, body });
+  const result = poll(`${path}/builds/${build.number}`, signal, { interval: BUILD_INTERVAL });
 }
 
 function rollBack(path, stack, to) {
@@ -64,11 +85,26 @@ function rollBack(path, stack, to) {
       h("p", "The data in volumes stays as it is."),
       preview.data?.objects.length === 0 ? h("p", "Nothing would change.") : changeList(preview, "Now", "After"),
     ],
-    submit() {
-      if (!preview.data) throw new Error(preview.error ?? "The changes have not loaded yet.");
-      return perform(`${path}/rollback`, { to, current: preview.data.current });
-    },
+    isReady: () => preview.data?.objects.length > 0,
+    submit: () => perform(`${path}/rollback`, { to, current: preview.data.current }),
   });
+}
+
+function retryCommit(path, stack) {
+  openDialog({
+    title: `Retry the newest commit of ${stack}?`,
+    verb: "Retry",
+    body: () => h("p", "It is built and deployed again, and its jobs run."),
+    submit: () => perform(`${path}/retry`, {}, `Retrying the newest commit of ${stack}`),
+  });
+}
+
+function progressCard(release) {
+  const rows = Object.entries(release.progress ?? {}).map(([name, text]) =>
+    h("li", { key: name }, h("strong", name), h("p.grow", capitalize(text))),
+  );
+  const aside = badge({ tone: "busy", label: "Under way" });
+  return card(`Release ${release.number}`, aside, h("ul.rows", { role: "status" }, rows));
 }
 
 function description(release) {
@@ -94,14 +130,16 @@ const releaseRow = (release, actions) => ({
 
 const extent = ({ state }) => (state === "partial" ? "A part of the data" : "All data");
 
-const snapshotRow = ({ scope, ...snapshot }) => ({
+const snapshotRow = ({ scope, ...snapshot }, actions) => ({
   id: snapshot.id,
   at: snapshot.started_at,
   name: ["Snapshot ", muted(mono(snapshot.id.slice(0, 12)))],
   state: status(snapshot),
   about: [
     scope?.release ? `The data before release ${scope.release}` : (REASONS[scope?.reason] ?? extent(snapshot)),
+    !snapshot.ended_at && snapshot.progress && h("div.muted", capitalize(snapshot.progress)),
     snapshot.errors.map(errorLine),
+    actions,
   ],
   precedes: scope?.release,
   commands: snapshot.commands,
@@ -118,7 +156,7 @@ function lineOfTime(releases, snapshots) {
 
 const COLUMNS = [
   { title: "What", cell: (row) => h("span.task", row.name) },
-  { title: "When", cell: (row) => muted(h("time", { datetime: row.at }, dayAndTime(toDate(row.at)))) },
+  { title: "When", cell: (row) => muted(fullTime(row.at)) },
   { title: "State", cell: (row) => row.state },
   { title: "Description", cell: (row) => row.about },
   {
@@ -127,19 +165,21 @@ const COLUMNS = [
   },
 ];
 
-/** Return functions that render the stack's rollback button, the repository that it follows, and its history. */
+/** Return functions that render the parts of a stack's page that follow from its history. */
 export function stackReleases(stack, signal) {
   const path = `stacks/${encodeURIComponent(stack)}`;
   const version = () => sum(where("services", "stack", stack), (service) => service.version);
   const history = poll(`${path}/releases`, signal, { interval: INTERVAL, version });
   const listing = new Listing("releases", PAGE_SIZE);
   let stored = null;
+  let requested = 0;
 
   /** Listing them makes the manager read the repository, so that is rare unless something is under way. */
   function snapshots() {
     const isRunning = () => stored?.data?.snapshots.some(({ state }) => state === "queued" || state === "running");
     const latest = () => history.data.releases.at(-1);
-    const changes = () => [latest()?.number, latest()?.state, isRunning() && Math.floor(Date.now() / INTERVAL)].join();
+    const tick = () => isRunning() && Math.floor(Date.now() / INTERVAL);
+    const changes = () => [latest()?.number, latest()?.state, requested, tick()].join();
     if (may("deploy")) stored ??= poll(`${path}/snapshots`, signal, { interval: 60_000, version: changes });
     return stored?.data?.snapshots ?? [];
   }
@@ -155,11 +195,20 @@ export function stackReleases(stack, signal) {
         h("button", { onclick: () => showLastLines(path, release) }, "Last lines"),
       buildLog(history.data.follow?.builds.find((build) => build.release === release.number)),
       release.command && button("Roll back to it", () => rollBack(path, stack, release.number)),
+      release.command &&
+        button("Return with data", () => returnWithData(stack, { to: release.number }), snapshots().length > 0),
+    );
+  const snapshotActions = (snapshot) =>
+    snapshot.commands.length > 0 &&
+    h(
+      "div.actions",
+      button("Return with data", () => returnWithData(stack, { snapshot: snapshot.id })),
+      button("Download a file", () => downloadFile(stack, snapshot), Boolean(snapshot.restic_id), "exec"),
     );
   const table = ({ releases }) => {
     const rows = lineOfTime(
       releases.map((release) => releaseRow(release, actions(release))),
-      snapshots().map(snapshotRow),
+      snapshots().map((snapshot) => snapshotRow(snapshot, snapshotActions(snapshot))),
     );
     const problem = stored?.error ?? stored?.data?.error;
     return [
@@ -179,8 +228,23 @@ export function stackReleases(stack, signal) {
       const follow = history.data?.follow;
       const isWrong = ["failed", "unreachable"].includes(follow?.state);
       const summary = follow && (isWrong ? notice("warn", follow.summary) : h("p", muted(follow.summary)));
-      return follow && h("div.toolbar", h("div.grow", summary), buildLog(follow.builds.at(-1)));
+      const retry = button("Retry the commit", () => retryCommit(path, stack), follow?.state === "failed");
+      return follow && h("div.toolbar", h("div.grow", summary), buildLog(follow.builds.at(-1)), retry);
     },
+    isFollowed: () => Boolean(history.data?.follow),
+    /** The release under way, or else the control that undoes one that has replaced data. */
+    latest() {
+      const { releases = [], undo } = history.data ?? {};
+      const release = releases.at(-1);
+      if (release?.state === "running") return progressCard(release);
+      if (!undo) return null;
+      const outcome = release.state === "succeeded" ? "has replaced the data" : `${release.state}: ${release.reason}`;
+      const text = h("div.grow", notice(TONES[release.state], `Release ${release.number} ${outcome}.`));
+      const control = button("Undo", () => returnWithData(stack, { to: undo }));
+      return h("div.toolbar.undo", text, control);
+    },
+    snapshotRequested: () => (requested += 1),
+    snapshotVersion: () => stored?.data?.snapshots.map(({ state }) => state).join(),
     card: () => card("Releases and snapshots", null, history.data ? table(history.data) : loading(history.error)),
   };
 }

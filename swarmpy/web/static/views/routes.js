@@ -5,13 +5,13 @@ import {
   card,
   empty,
   errorLine,
+  fullTime,
   link,
   Listing,
   loading,
   muted,
   notice,
   pageHeader,
-  utc,
 } from "../components.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
@@ -57,7 +57,7 @@ const CERTIFICATE_COLUMNS = [
     cell: ({ host, error, next_attempt }) => [
       h("strong.breakable", host),
       errorLine(error),
-      error && next_attempt && h("div.muted", "Next attempt: ", utc(next_attempt)),
+      error && next_attempt && h("div.muted", "Next attempt: ", fullTime(next_attempt)),
     ],
     sort: (item) => item.host,
   },
@@ -67,7 +67,7 @@ const CERTIFICATE_COLUMNS = [
     sort: (item) => item.state,
   },
   { title: "Issuer", cell: issuer, sort: issuer },
-  { title: "Expires", cell: (item) => muted(utc(item.not_after)), sort: (item) => item.not_after ?? "" },
+  { title: "Expires", cell: (item) => muted(fullTime(item.not_after)), sort: (item) => item.not_after ?? "" },
 ];
 
 /** Return one row for each host with TLS. Its routes share a certificate. */

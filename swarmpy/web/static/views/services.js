@@ -1,5 +1,6 @@
 // The list of services.
 
+import { taskActions } from "../actions.js";
 import { badge, empty, inline, link, Listing, meter, mono, muted, pageHeader, stackLink, time } from "../components.js";
 import { h } from "../dom.js";
 import { number, withoutDigest } from "../format.js";
@@ -57,11 +58,17 @@ const COLUMNS = [
   },
 ];
 
-export function servicesTable(listing, services) {
+/** On a stack's page, the controls take the place of the stack and the mode. */
+export const STACK_COLUMNS = [
+  ...COLUMNS.filter(({ title }) => !["Stack", "Mode"].includes(title)),
+  { title: "Actions", cell: (service) => h("div.actions", taskActions(service)) },
+];
+
+export function servicesTable(listing, services, columns = COLUMNS) {
   return h(
     "div.card",
     listing.table(services, {
-      columns: COLUMNS,
+      columns,
       text: (service) => [
         service.name,
         service.stack,

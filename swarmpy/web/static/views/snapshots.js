@@ -9,6 +9,7 @@ import {
   empty,
   errorLine,
   facts,
+  fullTime,
   link,
   Listing,
   loading,
@@ -18,7 +19,6 @@ import {
   notice,
   pageHeader,
   time,
-  utc,
 } from "../components.js";
 import { h } from "../dom.js";
 import { bytes, capitalize, number } from "../format.js";
@@ -50,7 +50,7 @@ const SNAPSHOT_COLUMNS = [
   {
     title: "Started",
     cell: (item) => [
-      h("strong", utc(item.started_at)),
+      h("strong", fullTime(item.started_at)),
       !item.ended_at && item.progress && h("div.muted.breakable", capitalize(item.progress)),
       item.errors.map(errorLine),
       errorLine(item.retention_error && `Expired snapshots were not removed: ${item.retention_error}`),
@@ -110,7 +110,7 @@ function summary({ last_complete_at, next_at }) {
   return [
     "Last complete: ",
     last_complete_at ? time(last_complete_at) : "never",
-    next_at && [". Next: ", utc(next_at)],
+    next_at && [". Next: ", fullTime(next_at)],
   ];
 }
 

@@ -1,15 +1,13 @@
-// The list of stacks, and the services and releases of one stack.
+// The list of stacks.
 
 import { badge, empty, inline, link, Listing, meter, pageHeader, stackLink } from "../components.js";
 import { h } from "../dom.js";
-import { count, number, sum } from "../format.js";
+import { number, sum } from "../format.js";
 import { severity } from "../health.js";
 import { byName, sorted, where } from "../store.js";
-import { stackReleases } from "./releases.js";
-import { servicesTable } from "./services.js";
 
 /** A stack has the status of its worst service. */
-function stackNamed(name) {
+export function stackNamed(name) {
   const services = where("services", "stack", name).toSorted(byName);
   const lasting = services.filter((service) => !service.job);
   return {
@@ -65,22 +63,6 @@ export function stacksView() {
           ),
         }),
       ),
-    ];
-  };
-}
-
-export function stackView({ id, signal }) {
-  const releases = stackReleases(id, signal);
-  const listing = new Listing("services");
-  return () => {
-    const { services, status, running, total } = stackNamed(id);
-    if (!services.length) return releases.follow() || empty("stacks", "No such stack", "It may have been removed.");
-    const subtitle = `${count(services.length, "service")} · ${number(running)} of ${count(total, "task")} running`;
-    return [
-      pageHeader({ title: id, parent: "stacks", status, subtitle, actions: [listing.filterBox(), releases.button()] }),
-      releases.follow(),
-      servicesTable(listing, services),
-      releases.card(),
     ];
   };
 }

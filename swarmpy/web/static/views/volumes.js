@@ -20,7 +20,7 @@ import { poll, where } from "../store.js";
 
 const TONES = { "in use": "ok", held: "busy", "left behind": "warn", "out of reach": "bad" };
 
-const keyOf = (volume) => `${volume.node.id}/${volume.name}`;
+export const keyOf = (volume) => `${volume.node.id}/${volume.name}`;
 const serviceLink = (name) => link("services", where("services", "name", name)[0]?.id, name);
 
 const SNAPSHOT_BADGES = {
@@ -28,7 +28,7 @@ const SNAPSHOT_BADGES = {
   overdue: { tone: "warn", label: "Overdue" },
 };
 
-function lastSnapshot(snapshot) {
+export function lastSnapshot(snapshot) {
   if (!snapshot || snapshot.state === "excluded") return muted(snapshot ? "Excluded" : "None");
   const problem = SNAPSHOT_BADGES[snapshot.state];
   const lastGood = snapshot.last_good_at ? time(snapshot.last_good_at) : "None";
@@ -52,7 +52,7 @@ function statusCell({ move, replica, status }) {
   return inline([badge({ tone: REPLICA_TONES[replica.state] ?? "warn", label: "Replicated" }), muted(replica.summary)]);
 }
 
-const COLUMNS = [
+export const COLUMNS = [
   {
     title: "Volume",
     cell: (volume) => [h("strong.breakable", volume.name), volume.driver !== "local" && h("div.muted", volume.driver)],
@@ -76,10 +76,9 @@ const COLUMNS = [
   { title: "Size", cell: ({ size }) => (size === null ? none() : bytes(size)), sort: ({ size }) => size ?? -1 },
 ];
 
-export function volumesView({ signal }) {
-  const listing = new Listing("volumes");
-  const result = poll("volumes", signal, { interval: 10_000, version: () => where("nodes", "state", "ready").length });
-  // Measuring reads every directory, so it is done apart from the list, and rarely.
+/** Poll the volumes. `withSizes` adds their sizes, whose measuring reads every directory and is therefore rare. */
+export function pollVolumes(signal, changes) {
+  const result = poll("volumes", signal, { interval: 10_000, version: changes });
   const version = () => result.data.volumes.map((volume) => keyOf(volume) + volume.status).join();
   let measured = null;
   const withSizes = (volumes) => {
@@ -87,6 +86,12 @@ export function volumesView({ signal }) {
     const sizes = new Map(measured.data?.volumes.map((volume) => [keyOf(volume), volume.size]));
     return volumes.map((volume) => ({ ...volume, size: sizes.get(keyOf(volume)) ?? null }));
   };
+  return { result, withSizes };
+}
+
+export function volumesView({ signal }) {
+  const listing = new Listing("volumes");
+  const { result, withSizes } = pollVolumes(signal, () => where("nodes", "state", "ready").length);
   const table = (volumes) =>
     listing.table(withSizes(volumes), {
       columns: volumes.some((volume) => volume.snapshot) ? [...COLUMNS, SNAPSHOT_COLUMN] : COLUMNS,

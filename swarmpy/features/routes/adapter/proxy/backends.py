@@ -148,13 +148,18 @@ def render(backend: Backend, settings: Settings, directory: str, uploads: int) -
             yield f" server {server_name(server)} {arguments} weight {weight(backend, server):d}"
 
 
+def allow_rules(route: Route) -> Iterator[str]:
+    """Yield the rules that refuse the clients outside the route's `allow`."""
+    if route.allow:
+        yield from (f" acl allowed var(txn.client) -m ip {word(network)}" for network in route.allow)
+        yield " http-request deny unless allowed"
+
+
 def _restrictions(backend: Backend, settings: Settings, directory: str, *, has_table: bool) -> Iterator[str]:
     """Yield the rules by which the proxy answers a request itself."""
     route = backend.route
     name = word(backend.name)
-    if route.allow:
-        yield from (f" acl allowed var(txn.client) -m ip {word(network)}" for network in route.allow)
-        yield " http-request deny unless allowed"
+    yield from allow_rules(route)
     if route.deny:
         yield from (f" acl denied var(txn.client) -m ip {word(network)}" for network in route.deny)
         yield " http-request deny if denied"

@@ -12,7 +12,7 @@ from importlib import resources
 from ipaddress import ip_address
 from typing import NamedTuple
 
-from swarmpy.features.routes.adapter.proxy import access_log, lent_slots, versions
+from swarmpy.features.routes.adapter.proxy import access_log, dashboard, lent_slots, versions
 from swarmpy.features.routes.adapter.proxy import backends as route_backends
 from swarmpy.features.routes.adapter.proxy.backends import (
     HOLDS_FILE,
@@ -206,6 +206,7 @@ def _render_frame(inputs: _Inputs, directory: str, sections: Iterable[str]) -> R
         f"backend {TURNS_TABLE}",
         " stick-table type string len 128 size 1m store gpc0,conn_cur",
         *_handover_backend(directory),
+        *dashboard.render(config.settings),
         f"backend {NO_ROUTE}",
         page(404, "Not found", "No service has a route for this address."),
     ]
@@ -223,10 +224,11 @@ def _pages(backends: Iterable[Backend]) -> dict[str, bytes]:
 
 def _static_files(config: ProxyConfig, directory: str, default_certificate: str) -> dict[str, str]:
     """Render the files that take a reload, apart from the main one."""
-    ordered = {f"{word(one.route.host)}\n" for one in config.backends if one.route.tls == AUTO}
+    routes = (*(one.route for one in config.backends), config.settings.dashboard_route)
+    ordered = {f"{word(route.host)}\n" for route in routes if route and route.tls == AUTO}
     pages = {pool: one.error_page for one in config.backends if one.error_page for pool in one.pools}
     return {
-        "routes.map": _route_map(config.backends),
+        "routes.map": _route_map(config),
         "latency.map": "".join(f"0:{bound} {bucket}\n" for bucket, bound in enumerate(LATENCY_BOUNDS_MS)),
         "acme.list": "".join(sorted(ordered)),
         CERTIFICATES_FILE: f"{word(default_certificate)} default.invalid\n",  # the first is the default
@@ -279,13 +281,15 @@ def sticky_servers(config: ProxyConfig) -> dict[str, str]:
     return {pool: entry for pool, entry in entries.items() if 0 < len(entry) <= versions.MAX_ENTRY_LENGTH}
 
 
-def _route_map(backends: Iterable[Backend]) -> str:
+def _route_map(config: ProxyConfig) -> str:
     """Render HAProxy's map from host and path to backend.
 
     A host with any route has an entry for /, so that its other paths do not fall to a wildcard.
     """
     entries: dict[str, str] = {}
-    for backend in backends:
+    if route := config.settings.dashboard_route:
+        entries[f"{route.host}/"] = dashboard.BACKEND
+    for backend in config.backends:
         entries.setdefault(f"{backend.route.host}/", NO_ROUTE)
         entries[f"{backend.route.address}/"] = backend.name
     return "".join(f"{_words(entry)}\n" for entry in sorted(entries.items(), reverse=True))

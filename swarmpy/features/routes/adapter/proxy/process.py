@@ -41,7 +41,7 @@ class MasterProcess:
 
     def prepare(self) -> None:
         """Create the directory, whose files inherit the proxy's group, and protect a proxy that runs."""
-        user = _user()
+        user = proxy_user()
         priority.protect_running("haproxy", str(self.socket), user.pw_uid)
         for path, owner, mode in ((self.directory, 0, 0o2750), (self.socket.parent, user.pw_uid, 0o700)):
             path.mkdir(mode=0o700, exist_ok=True)
@@ -93,7 +93,7 @@ class MasterProcess:
 
     def _run(self, *arguments: str) -> None:
         program = shutil.which("haproxy", path=haproxy.SEARCH_PATH)
-        user = _user()
+        user = proxy_user()
         if program is None:
             raise ProxyError(f"this node serves no routes: install {haproxy.REQUIREMENT} (package haproxy)")
         nice = ("nice", "-n", str(max(0, -os.nice(0))))  # a flood of requests must not delay the daemon
@@ -156,7 +156,8 @@ class MasterProcess:
             os.close(process)
 
 
-def _user() -> pwd.struct_passwd:
+def proxy_user() -> pwd.struct_passwd:
+    """Return the user that HAProxy runs as. Raises ProxyError."""
     for name in ("haproxy", "nobody"):
         with suppress(KeyError):
             return pwd.getpwnam(name)

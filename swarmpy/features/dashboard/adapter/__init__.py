@@ -1,0 +1,1 @@
+"""The web server: a child process of the daemon, behind the proxy of the routes."""

@@ -1,0 +1,110 @@
+"""The web server's process: `python -m ... LISTENING_DESCRIPTOR API_SOCKET`.
+
+It keeps no session and decides no permission. Each line of its input lists the hashes of the credentials.
+"""
+
+import asyncio
+import socket
+import sys
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
+import aiohttp
+from aiohttp import web
+
+from swarmpy import __version__
+from swarmpy.model.user_tokens import SESSION_PATH, bearer_digest
+from swarmpy.pki.rate_limit import Rate, RateLimiter, source_key
+from swarmpy.web import guards
+from swarmpy.web.application import Application
+from swarmpy.web.feed import Feed
+from swarmpy.web.upstream import Json, RequestError, Upstream
+
+PAGES_PER_SOURCE, PAGES_IN_TOTAL = Rate(burst=1000, per_second=100), Rate(burst=1e9, per_second=1e9)
+"""Requests without a credential. A page takes about 50. A total would let some clients keep others out."""
+UNKNOWN_PER_SOURCE, UNKNOWN_IN_TOTAL = Rate(burst=30, per_second=1), Rate(burst=100, per_second=10)
+"""Requests with a credential that is not among the hashes. Only these reach the daemon without a user."""
+MAX_INPUT_LINE = 1 << 24
+
+
+class SessionAccess:
+    """Implements `Access` for visitors who sign in. The proxy checks the host, and sets their address."""
+
+    def __init__(self, connections: aiohttp.ClientSession) -> None:
+        self.known = frozenset[str]()
+        self._connections = connections
+        self._pages = RateLimiter(PAGES_PER_SOURCE, PAGES_IN_TOTAL)
+        self._unknown = RateLimiter(UNKNOWN_PER_SOURCE, UNKNOWN_IN_TOTAL)
+
+    def check_request(self, request: web.Request) -> None:
+        """Refuse another site's page, and a source that sends too much without a known credential."""
+        guards.check_origin(request, f"https://{request.headers.get('Host', '')}")
+        if not self._is_known(request):
+            _limit(self._pages, request)
+
+    async def upstream(self, request: web.Request) -> Upstream:
+        """Return the API as the request's session. A new one may have yet to reach this manager."""
+        upstream = self._as_visitor(request)
+        if not self._is_known(request):
+            await upstream.get(SESSION_PATH)
+        return upstream
+
+    async def feed(self, upstream: Upstream) -> AsyncGenerator[str]:
+        """Yield a feed of the page's own, until its session ends."""
+        feed = Feed(upstream)
+        async with aclosing(feed.messages()) as messages:
+            async for message in messages:
+                if feed.is_refused:
+                    return
+                yield message
+
+    async def describe(self, upstream: Upstream) -> Json:
+        """Return what the page shows of its connection, if the session is valid."""
+        await upstream.get(SESSION_PATH)
+        return {"read_only": False, "host": upstream.host, "version": __version__}
+
+    async def sign_in(self, request: web.Request) -> web.Response:
+        """Exchange the request's token for a session."""
+        return web.json_response(await self._as_visitor(request).post(SESSION_PATH, {}))
+
+    async def sign_out(self, request: web.Request) -> web.Response:
+        """End the request's session."""
+        return web.json_response(await self._as_visitor(request).delete(SESSION_PATH))
+
+    def _is_known(self, request: web.Request) -> bool:
+        return bearer_digest(guards.credential(request)) in self.known
+
+    def _as_visitor(self, request: web.Request) -> Upstream:
+        if not (credential := guards.credential(request)):
+            raise RequestError(401, "sign in first")
+        if not self._is_known(request):
+            _limit(self._unknown, request)
+        headers = {"Authorization": f"Bearer {credential}", "X-Forwarded-For": _address(request)}
+        return Upstream(self._connections, request.headers.get("Host", ""), is_user=True, headers=headers)
+
+
+def _address(request: web.Request) -> str:
+    return request.headers.get("X-Forwarded-For", "")
+
+
+def _limit(limiter: RateLimiter, request: web.Request) -> None:
+    if limiter.admit(source_key(_address(request)), asyncio.get_running_loop().time()):
+        raise RequestError(429, "too many requests without a valid token or session: try again in a moment")
+
+
+async def serve(listener: socket.socket, api_path: str) -> None:
+    """Serve until the input ends."""
+    lines = asyncio.StreamReader(limit=MAX_INPUT_LINE)
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
+    connector = aiohttp.UnixConnector(api_path, force_close=True, limit=0)
+    async with aiohttp.ClientSession("http://swarmpy", connector=connector) as connections:
+        access = SessionAccess(connections)
+        public = {"sign-in": access.sign_in, "sign-out": access.sign_out}
+        access.known = frozenset((await lines.readline()).decode().split())
+        async with Application(access, public).serve(listener):
+            async for line in lines:
+                access.known = frozenset(line.decode().split())
+
+
+if __name__ == "__main__":
+    asyncio.run(serve(socket.socket(fileno=int(sys.argv[1])), sys.argv[2]))

@@ -1,0 +1,1 @@
+"""Admission of sign-ins and sign-outs."""

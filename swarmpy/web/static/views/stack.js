@@ -1,0 +1,77 @@
+// The page of one stack: its site, services, data, variables and history.
+
+import { button, perform } from "../actions.js";
+import { card, empty, inline, Listing, loading, pageHeader } from "../components.js";
+import { openDialog } from "../dialog.js";
+import { h } from "../dom.js";
+import { count, number, sum } from "../format.js";
+import { may, poll, store, where } from "../store.js";
+import { problemRow, VERDICTS } from "./overview.js";
+import { stackReleases } from "./releases.js";
+import { servicesTable, STACK_COLUMNS } from "./services.js";
+import { siteLink } from "./sites.js";
+import { stackData } from "./stack-data.js";
+import { stackNamed } from "./stacks.js";
+import { stackVariables } from "./variables.js";
+
+const INTERVAL = 15_000;
+
+function setMaintenance(stack, on) {
+  const effect = on ? "Visitors get the maintenance page, and the tasks keep running." : "Visitors get the site again.";
+  openDialog({
+    title: `Turn maintenance ${on ? "on" : "off"} for ${stack}?`,
+    verb: on ? "Turn on" : "Turn off",
+    body: () => h("p", effect),
+    submit: () =>
+      perform(`stacks/${encodeURIComponent(stack)}/maintenance`, { on }, `Maintenance is ${on ? "on" : "off"}`),
+  });
+}
+
+function siteCard(stack, { data, error }) {
+  if (!data) return card("Site", null, loading(error));
+  const isOn = data.sites.some((site) => site.maintenance);
+  const label = isOn ? "End maintenance" : "Start maintenance";
+  const isKnown = !error && !store.problem;
+  return card(
+    "Site",
+    button(label, () => setMaintenance(stack, !isOn), data.sites.length > 0),
+    h(
+      "div.padded",
+      data.sites.length > 0 && inline(data.sites.map(siteLink)),
+      h(
+        "p.notice",
+        { class: VERDICTS[isKnown ? data.verdict : "unknown"] },
+        h("strong", isKnown ? data.headline : "Cannot tell whether all is well."),
+      ),
+    ),
+    data.problems.length > 0 && h("ul.rows", data.problems.map(problemRow)),
+  );
+}
+
+export function stackView({ id, signal }) {
+  const version = () => [sum(where("services", "stack", id), (service) => service.version), store.problems.size].join();
+  const site = poll(`stacks/${encodeURIComponent(id)}/site`, signal, { interval: INTERVAL, version });
+  const releases = stackReleases(id, signal);
+  const data = stackData(id, signal, releases);
+  const variables = stackVariables(id, signal);
+  const listing = new Listing("services");
+  return () => {
+    const { services, status, running, total } = stackNamed(id);
+    const stored = releases.isFollowed() && may("read-values") && variables();
+    if (!services.length) {
+      if (releases.isFollowed()) return [pageHeader({ title: id, parent: "stacks" }), releases.follow(), stored];
+      return releases.latest() || empty("stacks", "No such stack", "It may have been removed.");
+    }
+    const subtitle = `${count(services.length, "service")} · ${number(running)} of ${count(total, "task")} running`;
+    return [
+      pageHeader({ title: id, parent: "stacks", status, subtitle, actions: [listing.filterBox(), releases.button()] }),
+      releases.latest(),
+      siteCard(id, site),
+      releases.follow(),
+      servicesTable(listing, services, STACK_COLUMNS),
+      data(site.data?.clone_of),
+      stored,
+      releases.card(),
+    ];
+  };
+}
