@@ -163,7 +163,7 @@ def _describe_change(  # noqa: PLR0911  one for each kind
             return _certificate(old, new)
         case Address():
             return _address(state, old, new)
-        case User() if isinstance(command, c.SessionCommand):
+        case User() if isinstance(command, c.SessionCommand | c.UpdateCluster):
             return _session(new, command)
         case User() | StackGrants() as item:
             return [_user(old, new) if isinstance(item, User) else _grants(old, new)]
@@ -365,7 +365,7 @@ def _grants(old: Any, new: Any) -> AuditEntry:
     return AuditEntry("stack grants updated", {"stack": (new or old).id, **changed})
 
 
-def _session(user: User, command: c.SessionCommand) -> list[AuditEntry]:
+def _session(user: User, command: c.AnyCommand) -> list[AuditEntry]:
     if isinstance(command, c.RenewSession):
         return []
     phrase = "user signed in" if isinstance(command, c.SignIn) else "user signed out"

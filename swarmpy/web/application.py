@@ -74,6 +74,7 @@ class Application:
             access_log=None,
             logger=log,
             handler_cancellation=True,
+            lingering_time=0,  # a GET that announces a body would otherwise keep its connection
             shutdown_timeout=SHUTDOWN_TIMEOUT,
         )
         await runner.setup()

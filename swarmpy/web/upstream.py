@@ -82,7 +82,7 @@ class Upstream:
         self.host = host
         self.is_user = is_user
         self._session = connections
-        self._headers = headers
+        self.headers = headers or {}
 
     async def get(self, path: str, **query: str) -> Any:
         """Send a GET request and return the decoded JSON."""
@@ -117,7 +117,7 @@ class Upstream:
                 path,
                 params=query,
                 json=body,
-                headers=self._headers,
+                headers=self.headers,
                 timeout=limits,
                 allow_redirects=False,
             ) as response:

@@ -68,9 +68,8 @@ def init(now: int, state: ClusterState, command: InitCluster) -> Admitted:
 
 def _check_routes(state: ClusterState, text: str) -> None:
     spec = swarm_view(text)
-    if any(key.startswith(("io.swarmpy.route-", DASHBOARD_LABEL)) for key in spec.labels) or ports.has_routes(
-        state
-    ):
+    has_settings = any(key.startswith(("io.swarmpy.route-", DASHBOARD_LABEL)) for key in spec.labels)
+    if has_settings or ports.has_routes(state):
         check_settings(state, spec)
 
 
@@ -122,7 +121,14 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> Admitted:
     if command.root_rotation is not None:
         ca_rotation.check_start(state)
         updated = replace(updated, root_rotation=command.root_rotation)
-    return [Put(updated, "swarm update")], Result(id=cluster.id)
+    return [Put(updated, "swarm update"), *_ended_sessions(state, cluster, updated)], Result(id=cluster.id)
+
+
+def _ended_sessions(state: ClusterState, old: Cluster, new: Cluster) -> list[Put]:
+    """Sign everyone out if the dashboard's address changes. Open pages send their session to the old host."""
+    if old.view.labels.get(DASHBOARD_LABEL) == new.view.labels.get(DASHBOARD_LABEL):
+        return []
+    return [Put(replace(user, sessions=()), "dashboard changed") for user in state.users if user.sessions]
 
 
 def _with_autolock(cluster: Cluster, unlock_key: str) -> Cluster:

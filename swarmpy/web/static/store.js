@@ -102,8 +102,9 @@ export async function connect() {
       await stream("feed", apply, null, isHosted && SILENCE_TIMEOUT);
       store.problem = { kind: "server" };
     } catch (error) {
-      store.problem = { kind: error.status === 401 ? "token" : "server" };
-      if (isHosted && error.status === 401 && store.session) location.reload(); // which forgets all that it showed
+      const isRefused = error.status === 401 || (isHosted && error.status === 429); // no valid session is limited
+      store.problem = { kind: isRefused ? "token" : "server" };
+      if (isHosted && isRefused && store.session) location.reload(); // which forgets all that it showed
     }
     refresh();
     await sleep(RETRY_DELAY);

@@ -57,7 +57,8 @@ def test_only_a_manager_serves_it_and_only_over_https():
         assert (keys("m1"), keys("w1")) == (1, 0)
         assert ask("w1", "-k").endswith(" 421")
         assert ask("m1", url=f"http://{HOST}/api/session").endswith(" 308")
-        assert ask("m1", *trust, "-d", "x" * 20_000, url=f"{ORIGIN}/api/sign-in").endswith(" 413")
+        large = "--http1.1", "-d", "x" * 20_000  # curl takes the reset of an HTTP/2 upload for an error
+        assert ask("m1", *trust, *large, url=f"{ORIGIN}/api/sign-in").endswith(" 413")
 
         cluster.create("any", "--route=*,tls=off", "--route=*.shop.test,tls=internal")
         wait_until(lambda: "version=1" in get(cluster, "w1", host="other.test"), 60, "the catch-all serves")

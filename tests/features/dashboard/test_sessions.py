@@ -1,6 +1,7 @@
 """What a session can do, what ends it, and what a client gets without one."""
 
 import asyncio
+from contextlib import AsyncExitStack
 
 import aiohttp
 import pytest
@@ -63,6 +64,8 @@ async def test_each_way_to_end_a_session_ends_its_streams(hosted):
         "expired": lambda: pass_time(31),
         "idle": lambda: pass_time(61),
         "restored": restore,
+        "promoted": lambda: rig.call("POST", f"{USERS}/{name}", {"Role": "admin"}),
+        "moved": lambda: set_dashboard(rig, f"new.{HOST},tls=internal"),
     }
     for name, end in endings.items():
         session = await hosted.sign_in(await hosted.user(name, ExpiresIn=30 * MINUTE * (name == "expired")))
@@ -147,6 +150,22 @@ async def test_a_flood_hardly_reaches_the_daemon_and_locks_nobody_out(hosted, mo
     assert len(reads) <= child.UNKNOWN_IN_TOTAL.burst + seconds * child.UNKNOWN_IN_TOTAL.per_second
     assert (await hosted.call("GET", "routes", session, address="10.0.0.1"))[0] == 200
     assert (await hosted.call("POST", "sign-in", token, {}, address="10.0.0.1"))[0] == 200
+
+
+async def test_an_expired_token_is_limited_like_any_other(hosted):
+    token = await hosted.user(ExpiresIn=30 * MINUTE)
+    await hosted.sign_in(token)
+    hosted.rig.clock.time += 31 * MINUTE
+    while (status := (await hosted.call("POST", "sign-in", token, {}))[0]) != 429:
+        assert status == 401
+
+
+async def test_a_session_has_a_bounded_number_of_pages(hosted):
+    session = await hosted.sign_in(await hosted.user())
+    async with AsyncExitStack() as stack:
+        for _ in range(child.MAX_PAGES):
+            await (await stack.enter_async_context(hosted.connect("feed", session))).receive_json()
+        assert await is_closed(await stack.enter_async_context(hosted.connect("feed", session)))
 
 
 async def test_the_web_server_runs_only_while_the_dashboard_is_on(hosted):

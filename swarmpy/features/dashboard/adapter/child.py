@@ -1,11 +1,12 @@
 """The web server's process: `python -m ... LISTENING_DESCRIPTOR API_SOCKET`.
 
-It keeps no session and decides no permission. Each line of its input lists the hashes of the credentials.
+It keeps no session and decides no permission. Each line of input has the hashes of the valid credentials.
 """
 
 import asyncio
 import socket
 import sys
+from collections import Counter
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
@@ -24,6 +25,8 @@ PAGES_PER_SOURCE, PAGES_IN_TOTAL = Rate(burst=1000, per_second=100), Rate(burst=
 """Requests without a credential. A page takes about 50. A total would let some clients keep others out."""
 UNKNOWN_PER_SOURCE, UNKNOWN_IN_TOTAL = Rate(burst=30, per_second=1), Rate(burst=100, per_second=10)
 """Requests with a credential that is not among the hashes. Only these reach the daemon without a user."""
+MAX_PAGES = 20
+"""Open pages for each session. Each holds one of the proxy's connections."""
 MAX_INPUT_LINE = 1 << 24
 
 
@@ -33,6 +36,7 @@ class SessionAccess:
     def __init__(self, connections: aiohttp.ClientSession) -> None:
         self.known = frozenset[str]()
         self._connections = connections
+        self._feeds = Counter[str]()
         self._pages = RateLimiter(PAGES_PER_SOURCE, PAGES_IN_TOTAL)
         self._unknown = RateLimiter(UNKNOWN_PER_SOURCE, UNKNOWN_IN_TOTAL)
 
@@ -51,12 +55,19 @@ class SessionAccess:
 
     async def feed(self, upstream: Upstream) -> AsyncGenerator[str]:
         """Yield a feed of the page's own, until its session ends."""
+        page = Counter([upstream.headers["Authorization"]])
+        if self._feeds[upstream.headers["Authorization"]] >= MAX_PAGES:
+            return
         feed = Feed(upstream)
-        async with aclosing(feed.messages()) as messages:
-            async for message in messages:
-                if feed.is_refused:
-                    return
-                yield message
+        self._feeds += page
+        try:
+            async with aclosing(feed.messages()) as messages:
+                async for message in messages:
+                    if feed.is_refused:
+                        return
+                    yield message
+        finally:
+            self._feeds -= page
 
     async def describe(self, upstream: Upstream) -> Json:
         """Return what the page shows of its connection, if the session is valid."""

@@ -67,6 +67,14 @@ class SessionApi:
             tcp_keepalive=False,
         )
 
+    def valid_digests(self, state: ClusterState) -> frozenset[str]:
+        """Return the hashes of the tokens and sessions that work now."""
+        now = self._context.clock.now()
+        tokens = (one.digest for user in state.users for one in user.credentials)
+        opened = (one.digest for user in state.users for one in user.sessions)
+        valid = frozenset(digest for digest in tokens if not check(state, digest, now)[1])
+        return valid | {digest for digest in opened if self._valid(state, digest)}
+
     def enforce(self, state: ClusterState | None) -> None:
         """End each request whose session no longer has the same access. None ends them all."""
         for call in self._calls:

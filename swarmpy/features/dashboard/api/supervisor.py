@@ -10,11 +10,10 @@ from swarmpy.api.listeners import Backend
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.dashboard.api.sessions import SessionApi
-lazy from swarmpy.features.dashboard.plan.sessions import digests
 lazy from swarmpy.features.dashboard.port import RunningServer, WebServer
 
 CHECK_INTERVAL = 1.0
-"""Seconds between checks of the web server, and of open streams for expiry."""
+"""Seconds between checks of the web server, and of credentials and open streams for expiry."""
 RESTART_DELAY = 3.0
 
 
@@ -71,15 +70,17 @@ class Supervisor:
             api.enforce(None)
 
     async def _follow_users(self, control: ControlPlane, api: SessionApi, server: RunningServer) -> None:
-        users = None
+        users, expected = None, None
         while await self._is_wanted(control):
             if server.has_ended():
                 raise ChildProcessError("the web server has exited")
             self._wake.clear()
             state = await control.wait_changed(-1)
+            if (valid := api.valid_digests(state)) != expected:
+                expected = valid
+                server.expect(valid)
             if state.users is not users:
                 users = state.users
-                server.expect(digests(state))
                 api.enforce(state)
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._wake.wait(), CHECK_INTERVAL)

@@ -32,12 +32,6 @@ def find(state: ClusterState, digest: str) -> tuple[User, Session] | None:
     return None
 
 
-def digests(state: ClusterState) -> frozenset[str]:
-    """Return the hashes of all tokens and sessions."""
-    tokens = frozenset(one.digest for user in state.users for one in user.credentials)
-    return tokens | {one.digest for user in state.users for one in user.sessions}
-
-
 def _sign_in(_now: int, state: ClusterState, command: c.SignIn) -> Admitted:
     session = command.session
     if (user := state.user_with(session.token)) is None:

@@ -71,8 +71,10 @@ def _updated(user: User, command: c.UpdateUser) -> User:
         )
     if command.all_stacks and (role != "viewer" or command.add_stacks):
         raise InvalidArgument("--all-stacks is for viewers, and cannot be combined with --stack-add")
+    gains = promoted or (user.role, role) == ("viewer", "deployer") or command.expires_at is not None
     user = replace(
         user,
+        sessions=() if gains else user.sessions,  # a stolen one must not gain too
         role=role,
         stacks=() if command.all_stacks else stacks,
         grants=_edited("grant", () if promoted else user.grants, command.add_grants, command.remove_grants),

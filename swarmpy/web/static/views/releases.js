@@ -203,7 +203,7 @@ export function stackReleases(stack, signal) {
     h(
       "div.actions",
       button("Return with data", () => returnWithData(stack, { snapshot: snapshot.id })),
-      button("Download a file", () => downloadFile(stack, snapshot), Boolean(snapshot.restic_id), "exec"),
+      button("Download a file", () => downloadFile(stack, snapshot), Boolean(snapshot.restic_id)),
     );
   const table = ({ releases }) => {
     const rows = lineOfTime(
