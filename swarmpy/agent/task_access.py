@@ -29,6 +29,8 @@ from swarmpy.streams.calls import Handler
 
 KEEPALIVE_INTERVAL = 2.0
 """Seconds between empty messages. They tell a handler that is not reading when the stream has closed."""
+THAW_POLLS, THAW_INTERVAL = 75, 0.2
+"""How long an exec waits for a paused container: 15 s, which outlasts a snapshot's longest freeze."""
 
 _OPERATIONS: dict[ts.Operation, tuple[str, str]] = {
     "inspect": ("GET", "/containers/{container}/json"),
@@ -109,7 +111,16 @@ class TaskStreams:
         if target.exec_id and await self._access.container_of_exec(target.exec_id) != container.id:
             raise PermissionDenied(f"the exec instance does not belong to task {target.task}")
 
+    async def _await_thaw(self, target: ts.Target) -> None:
+        """Wait while a snapshot has paused the container, since the Engine would refuse an exec."""
+        for _ in range(THAW_POLLS):
+            if (await self._engine.inspect(target.container)).state != "paused":
+                return
+            await asyncio.sleep(THAW_INTERVAL)
+
     async def _request(self, channel: Channel, params: ts.RequestParams) -> None:
+        if params.operation in ("exec.create", "exec.start"):
+            await self._await_thaw(params.target)
         method, pattern = _OPERATIONS[params.operation]
         path = pattern.format(container=params.target.container, exec_id=params.target.exec_id)
         body = tunnel.receive_chunks(channel) if method in ("POST", "PUT") else None
@@ -134,6 +145,7 @@ class TaskStreams:
             yield
 
     async def _exec(self, channel: Channel, params: ts.ExecParams) -> None:
+        await self._await_thaw(params.target)
         with await self._access.start_exec(params.target.exec_id, params.options) as sock:
             await _relay(channel, sock, await_input=False)
 

@@ -55,6 +55,17 @@ async def test_a_manager_reaches_the_nodes_own_task(kind: str) -> None:
         await serve(kind)
 
 
+async def test_only_an_exec_waits_for_the_end_of_a_freeze(kind: str, monkeypatch) -> None:
+    async def inspect(host, container_id):
+        return ObservedContainer(container_id, "name", host.labels, states.pop(0))
+
+    states = ["paused", "paused", "running"]
+    monkeypatch.setattr(Host, "inspect", inspect)
+    with pytest.raises(AdmittedError):
+        await serve(kind)
+    assert (not states) == (kind == ts.EXEC.kind)
+
+
 async def test_a_worker_can_neither_request_nor_receive_a_stream(kind: str) -> None:
     assert authorize("stream.request", "call", "worker") is not None
     with pytest.raises(PermissionDenied, match="only a manager"):
