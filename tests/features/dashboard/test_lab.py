@@ -206,7 +206,7 @@ class Deployer:
         await self.run("exec", "shop_db", "sh", "-c", "echo first >/data/row")
         await self.press("Take a snapshot")
         await self.confirm("Take it")
-        snapshot = row(self.page, "Complete").filter(has_text="On request")
+        snapshot = row(self.page, "Complete").filter(has_text="On request").last  # a clone takes later ones
         await expect(snapshot).to_be_visible(timeout=180_000)
         await self.run("exec", "shop_db", "sh", "-c", "echo second >/data/row")
         await self.press("Download a file", snapshot)
