@@ -126,6 +126,13 @@ def _judge_service(
     return verdict or _judge_tasks(now, state, release, service, counts, failing)
 
 
+def is_in_effect(state: ClusterState, release: Release) -> bool:
+    """Return whether the services that the release changed still have its specs."""
+    kept = history.specs_of(state, release)
+    changed = filter(None, map(state.service_named, release.changed))
+    return not any(_has_left_release(state, release, one, kept.get(one.name)) for one in changed)
+
+
 def _has_left_release(
     state: ClusterState, release: Release, service: Service, kept: ReleaseSpec | None
 ) -> bool:

@@ -111,6 +111,16 @@ def test_a_failed_release_whose_services_have_recovered_counts_as_successful(h):
     assert h.states == ["failed", "succeeded", "succeeded"]
 
 
+def test_a_release_that_was_rolled_back_stays_failed_after_a_restart(h):
+    h.deploy(app(1))
+    h.deploy(app("2-crash", UpdateConfig={"FailureAction": "rollback"}))
+    h.submit(c.RestartService(service=h.state.service_named("web").id))
+    h.settle()
+    h.deploy(app(3))
+    assert h.states == ["succeeded", "failed", "succeeded"]
+    assert h.releases[1].failed == ("web",)
+
+
 def test_warnings_for_specs_that_failed(h):
     h.deploy(app(2))
     h.deploy(app("3-crash", UpdateConfig={"FailureAction": "rollback"}))

@@ -48,7 +48,7 @@ class Ledger:
         """End the current release before the stack changes, and return the number that the next one follows.
 
         A stack without history is recorded as it is. A failed release whose services have recovered since
-        counts as successful.
+        counts as successful, unless that took a rollback.
         """
         if stack not in self.state.stack_settings:  # its migration needs releases that may expire
             self.apply(stored.put(self.state, stored.of(self.state, stack)))
@@ -62,7 +62,8 @@ class Ledger:
             last = self.put(replace(last, finished=finished))
         if last.site_failure and failing_sites.has_recovered(self.state, last):
             last = self.put(replace(last, site_failure=""))
-        if last.state == "running" or (last.state == "failed" and last.specs):
+        may_recover = last.state == "failed" and last.specs and release_outcome.is_in_effect(self.state, last)
+        if last.state == "running" or may_recover:
             verdict = release_outcome.judge(self.now, self.state, last)
             if last.state == "running" and (workers := progress.awaited_workers(self.now, self.state, last)):
                 reason = f"at the next change, {', '.join(workers)} still waited for an old task to stop"
