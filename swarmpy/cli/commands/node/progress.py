@@ -2,7 +2,6 @@
 
 import sys
 import time
-from collections.abc import Callable
 from typing import Any
 
 from swarmpy.cli.commands.node.held_requests import HeldRequests
@@ -27,7 +26,6 @@ def wait_for_node(
     client: Client,
     node_id: str,
     availability: str,
-    now: Callable[[], float] = time.monotonic,
     requests: HeldRequests | None = None,
 ) -> None:
     """Wait until the node has its requested role and no task is left that must leave it, and then for a
@@ -55,8 +53,8 @@ def wait_for_node(
             _check(status, availability)
             time.sleep(POLL_INTERVAL)
             status = poll(status)
-        emptied_at = now()
-        while now() - emptied_at < _timeout(status):
+        emptied_at = time.monotonic()
+        while time.monotonic() - emptied_at < _timeout(status):
             time.sleep(POLL_INTERVAL)
             status = poll(status)
             _show(writer, status, seen)

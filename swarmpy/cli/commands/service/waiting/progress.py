@@ -74,7 +74,6 @@ def wait_for_service(
     quiet: bool,
     manual_rollback: bool = False,
     skip_hold: bool = False,
-    now: Callable[[], float] = time.monotonic,
 ) -> OutcomeReporter:
     """Wait until the service has converged and stayed stable for its monitor period, or until Ctrl-C.
 
@@ -83,7 +82,9 @@ def wait_for_service(
     its condition. `skip_hold` is for changes that apply in spite of a held update.
     """
     writer = QuietProgressWriter() if quiet else ProgressWriter(sys.stdout, plain=not sys.stdout.isatty())
-    progress = ServiceProgress(reference, writer, now, manual_rollback=manual_rollback, skip_hold=skip_hold)
+    progress = ServiceProgress(
+        reference, writer, time.monotonic, manual_rollback=manual_rollback, skip_hold=skip_hold
+    )
     try:
         while not outlast_outage(partial(_poll, client, progress), writer.report):
             if skip_hold and progress.held_update:
