@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.model.labels import dependencies
+from swarmpy.model.labels import TEMPORARY_LABEL, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import (
     Action,
@@ -147,7 +147,7 @@ SERVICE: Kind[Service] = Kind(
         "held": lambda item: ("",) if item.held else (),
         "halted": lambda item: ("",) if item.halted_by else (),
         "requires": _by_requirement,
-        "temporary": lambda item: ("",) if item.view.is_temporary else (),
+        "temporary": lambda item: ("",) if TEMPORARY_LABEL in item.spec and item.view.is_temporary else (),
         "canary": _by_canary_state,
         "judged": lambda item: ("",) if (item.update or item.traffic_check) and item.view.routes else (),
         "scheduled": lambda item: () if item.runs is None else ("",),
