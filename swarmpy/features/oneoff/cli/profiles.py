@@ -3,10 +3,12 @@
 import sys
 import time
 from contextlib import redirect_stdout
+from functools import partial
 
-from swarmpy.cli.format.output import echo
+from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
+from swarmpy.client.outage import outlast_outage
 from swarmpy.features.stacks.cli import deploy, followed
 from swarmpy.model.labels import NAMESPACE_LABEL
 
@@ -50,7 +52,7 @@ def _from_commit(client: Client, stack: str, key: str) -> None:
     path += "/" + client.call("POST", path, {"Service": key})["id"]
     shown: set[str] = set()
     while True:
-        build = client.get(path)
+        build = outlast_outage(partial(client.get, path), warn, "The service has not been run.")
         lines = build["log"].splitlines()
         if build["state"] == "building" and build["reason"]:
             lines.append(f"Waiting: {build['reason']}")
