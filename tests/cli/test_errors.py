@@ -12,6 +12,7 @@ import pytest
 from swarmpy.cli.commands.swarm import start_daemon as starting
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import DEFAULT_HOST, resolve_host, socket_path
+from swarmpy.client.errors import without_rpc_prefix
 from tests.cli.conftest import ROOT, Run, start
 from tests.cli.fake_swarm_daemon import NODE_M, FakeDaemon
 
@@ -126,6 +127,7 @@ network bogus
 
 def _as_swarmpy(text: str) -> str:
     text = text.replace("flag: Invalid", "flag: invalid")  # Debian's build capitalizes the errors about ports
+    text = without_rpc_prefix(text)
     return text.replace("See 'docker", "Run 'docker").replace("docker", "swarmpy")
 
 

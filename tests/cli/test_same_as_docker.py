@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from swarmpy.client.errors import without_rpc_prefix
 from tests.cli.conftest import Run
 from tests.cli.fake_swarm_daemon import DIGEST, NODE_M, NODE_W, FakeDaemon
 from tests.cli.service_samples import CREATE, FULL, UPDATE
@@ -80,9 +81,8 @@ def test_update_sends_the_same_spec(line: str, daemon: FakeDaemon, swarmpy: Run,
         done = run("service", "update", "--detach", *shlex.split(line), "web")
         assert (done.code, done.out) == (0, "web\n"), done.err
         request = daemon.sent("POST", f"/services/{service_id}/update")[-1]
-        query = {
-            key: value for key, value in request["query"].items() if key != "version" and value != "none"
-        }
+        own = "version", "refuse_used_ports"
+        query = {key: value for key, value in request["query"].items() if key not in own and value != "none"}
         requests.append((normalize_spec(request["body"]), query))
     assert requests[1] == requests[0]
 
@@ -257,7 +257,7 @@ def test_output_matches_docker(
         daemon.cluster.__init__()  # type: ignore[misc]
         _populate(daemon)
         done = run(*shlex.split(line))
-        results.append((done.code, done.out, done.err))
+        results.append((done.code, done.out, without_rpc_prefix(done.err)))
     if "inspect node" in line:  # Docker's field order and zero values differ, so normalize
         import json
 

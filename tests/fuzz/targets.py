@@ -1231,7 +1231,7 @@ def repository_locations(text: str) -> None:
 @target(st.tuples(st.lists(st.integers(0, 4), min_size=1, max_size=4), st.binary(max_size=80)))
 def pack_headers(drawn: tuple[list[int], bytes]) -> None:
     (types, junk), nonce = drawn, bytes(16)
-    key = keys.MasterKey(msgspec.json.encode({"encrypt": bytes(32)}))
+    key = keys.MasterKey(msgspec.json.encode({"encrypt": bytes(32), "mac": {"k": nonce, "r": nonce}}))
     entries = b"".join(bytes([kind]).ljust(41 if kind > 1 else 37, b"\1") for kind in types)
     header = nonce + keys._aes_ctr(bytes(32), nonce, entries) + bytes(16)
     assert key.lists_only_trees(header) == (set(types) <= {1, 3})

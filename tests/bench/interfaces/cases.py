@@ -78,6 +78,7 @@ write stack deploy --resolve-image never -c stacks/shop-5.json shop
 write stack rollback --data shop
 write stack rollback --to 2 shop
 write snapshot create --stack shop
+write stack restart shop
 write snapshot restore --as copy shop_data
 write volume export copy copy.tar
 write volume import --overwrite copy copy.tar
@@ -201,6 +202,7 @@ read GET services/{service}
 read GET services/{service}/stats
 read GET services/{service}/traffic
 read GET services/{service}/logs
+read GET stacks/shop/site
 read GET stacks/shop/releases
 read GET stacks/shop/releases/3/changes
 read GET stacks/shop/releases/3/rollback
@@ -233,6 +235,10 @@ _MACHINE = "changes the machine or its membership; `calls` and `cluster` time jo
 _SSH = "works on other machines over SSH"
 _ENGINE = "needs a real Engine, and concerns one container"
 _SAME = "sends the same request as the CLI's command"
+_STACK_VERBS = (
+    *("rollback", "data-rollback", "data-rollback/plan", "snapshot", "refresh"),
+    *("maintenance", "retry", "variables/set", "variables/remove"),
+)
 NOT_TIMED = {
     **dict.fromkeys(("init", "join", "leave", "swarm init", "swarm join", "swarm leave"), _MACHINE),
     **dict.fromkeys(("install", "uninstall", "daemon", "swarm unlock", "restore"), _MACHINE),
@@ -243,6 +249,7 @@ NOT_TIMED = {
     **dict.fromkeys(("lab", "sim"), "is a tool for tests"),
     **dict.fromkeys(("address add", "address rm", "address resume"), "needs keepalived or a DNS provider"),
     "user resume": "applies only after a restore",
+    "stack clone": "takes as long as its data; the lab's test of clones times it",
     "net peers": "needs WireGuard",
     **dict.fromkeys(("snapshot verify", "snapshot rm"), "follows a restic run for every volume"),
     "volume replicate": "needs DRBD; see `replication`",
@@ -252,7 +259,8 @@ NOT_TIMED = {
 }
 NOT_TIMED_REQUESTS = {
     **{f"POST services/{{id}}/{verb}": _SAME for verb in ("rollback", "promote", "abort", "pause", "resume")},
-    "POST stacks/{stack}/rollback": _SAME,
+    **{f"POST stacks/{{stack}}/{verb}": _SAME for verb in _STACK_VERBS},
+    "GET stacks/{stack}/variables": _SAME,
     "GET stacks/{stack}/builds/{number}": _SAME,
     "POST nodes/{id}/drain": "differs from `activate` only in a value",
 }
