@@ -5,6 +5,7 @@ import threading
 from contextlib import nullcontext
 from itertools import count
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -30,10 +31,17 @@ class Replies:
         return reply
 
 
+def wait_for_drain(replies, step):
+    """Wait with a clock that advances by `step` seconds at each reading."""
+    clock = SimpleNamespace(monotonic=count(step=step).__next__, sleep=lambda _: None)
+    with patch("swarmpy.cli.commands.node.progress.time", clock):
+        wait_for_node(replies, "id", "drain")
+
+
 def test_wait_outlasts_an_election_and_warns_about_what_is_not_running(capsys):
     stuck = MOVING | {"left": True, "detail": "has nowhere to go\x1b[2J"}
     replies = Replies(REPORT, ApiError(503, "no leader"), REPORT | {"tasks": [stuck]})
-    wait_for_node(replies, "id", "drain", count(step=5).__next__)
+    wait_for_drain(replies, step=5)
     out, err = capsys.readouterr()
     assert "web.1: waiting for its turn" in out
     assert "Warning: task web.1 has nowhere to go" in err
@@ -56,7 +64,7 @@ def replaced(state, **fields):
 def test_wait_lasts_until_the_replacements_run(capsys):
     done = REPORT | {"tasks": [], "state": "down"}
     replies = Replies(replaced("pending"), replaced("ready"), replaced("starting"), done)
-    wait_for_node(replies, "id", "drain", count().__next__)
+    wait_for_drain(replies, step=1)
     out, err = capsys.readouterr()
     assert (replies.remaining, err, out.splitlines()[-1]) == ([], "", "web.1: done")
 
@@ -64,7 +72,7 @@ def test_wait_lasts_until_the_replacements_run(capsys):
 def test_wait_gives_up_on_a_stuck_replacement_and_says_why():
     stuck = replaced("starting", waits=["not healthy yet"])
     with pytest.raises(CommandError, match="is starting, and is not running after 60 s: not healthy yet"):
-        wait_for_node(Replies(stuck, stuck, stuck), "id", "drain", count(step=25).__next__)
+        wait_for_drain(Replies(stuck, stuck, stuck), step=25)
 
 
 def test_slot_is_not_done_because_its_old_task_has_left_the_history(capsys):
@@ -72,7 +80,7 @@ def test_slot_is_not_done_because_its_old_task_has_left_the_history(capsys):
     other = first["tasks"][0] | {"name": "web.2"}
     reaped = REPORT | {"tasks": [], "unserved": [*first["tasks"], other]}
     with pytest.raises(CommandError, match=r"^task web\.1 stopped; its replacement is rejected[^\n]*$"):
-        wait_for_node(Replies(first, reaped, reaped), "id", "drain", count(step=25).__next__)
+        wait_for_drain(Replies(first, reaped, reaped), step=25)
     assert "done" not in capsys.readouterr().out
 
 
@@ -87,7 +95,7 @@ def test_wait_fails_if_a_task_stays():
 def test_wait_fails_if_a_service_is_left_without_a_task():
     stranded = replaced("pending") | {"stranded": ["web"]}
     with pytest.raises(CommandError, match=r"service web has no task left(?s:.*)--availability active w1"):
-        wait_for_node(Replies(stranded, stranded), "id", "drain", count(step=6).__next__)
+        wait_for_drain(Replies(stranded, stranded), step=6)
     wait_for_node(Replies(stranded | {"tasks": [], "availability": "active"}), "id", "active")
 
 
