@@ -5,11 +5,13 @@ sim/checkers/rows.py has the model, and sim/workloads/owner.py the users.
 """
 
 import asyncio
+import math
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count
 from typing import Any
 
+from swarmpy.api import doctor
 from swarmpy.model.commands import CreateUser
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Credential, Service, User
@@ -37,8 +39,8 @@ STEPS, FINAL_WAYS_BACK = 8, 2
 FAULT_DELAYS = (0.02, 0.2, 0.6, 1.2, 2.0, 4.0)
 """Seconds from the start of a command to its fault, give or take a half."""
 WRITE_INTERVAL = 1.0
-SHORTCUTS: list[Patch] = [(backup_file, "write", lambda *_: b"")]
-"""scrypt is slow, and nobody restores the cluster's state."""
+SHORTCUTS: list[Patch] = [(backup_file, "write", lambda *_: b""), (doctor, "TIME_SLICE", math.inf)]
+"""scrypt is slow, and nobody restores the cluster's state. A slice of real time would vary between runs."""
 
 
 class OwnerScenario(OperatedScenario):
