@@ -188,7 +188,7 @@ def test_a_snapshot_that_a_failover_interrupts_is_made_up_for(cluster, writers, 
         takes_over(secondary, writers)
     roles(cluster)
     wait_for("a snapshot that nobody has asked for", is_stored, 400)
-    assert "snapshot" not in third.run("swarmpy status || true").partition("Risks")[0].lower()
+    assert "recent snapshot" not in third.run("swarmpy status || true")
 
 
 def test_firewall_has_not_drifted_when_another_table_changes(cluster):
