@@ -33,6 +33,12 @@ nav:
       - docs/tutorial.md
       - docs/concepts.md
       - docs/how-to/production.md
+  - Run a site:
+      - docs/how-to/stacks.md
+      - docs/how-to/routes.md
+      - docs/how-to/troubleshoot-services.md
+      - docs/how-to/dashboard.md
+      - docs/how-to/get-it-back.md
   - How-to:
       - Set up:
           - docs/how-to/install.md
@@ -42,11 +48,9 @@ nav:
           - docs/how-to/migrate-from-swarm.md
           - docs/how-to/vagrant.md
       - Deploy:
-          - docs/how-to/stacks.md
           - docs/how-to/deploy-from-source.md
           - docs/how-to/deploy-on-push.md
           - docs/how-to/variables.md
-          - docs/how-to/routes.md
           - docs/how-to/load-balancer.md
           - docs/how-to/certificates.md
           - docs/how-to/floating-address.md
@@ -57,7 +61,6 @@ nav:
           - docs/how-to/replicated-volumes.md
           - docs/how-to/bind-mounts.md
           - docs/how-to/start-order.md
-          - docs/how-to/roll-back.md
           - docs/how-to/failed-migration.md
           - docs/how-to/canary.md
           - docs/how-to/scheduled-jobs.md
@@ -66,11 +69,9 @@ nav:
           - docs/how-to/rotate-database-password.md
       - Operate:
           - docs/how-to/snapshots.md
-          - docs/how-to/get-it-back.md
           - docs/how-to/restore-snapshots.md
           - docs/how-to/monitoring.md
           - docs/how-to/notifications.md
-          - docs/how-to/dashboard.md
           - docs/how-to/timeline.md
           - docs/how-to/drain.md
           - docs/how-to/log-history.md
@@ -80,7 +81,6 @@ nav:
           - docs/how-to/autolock.md
           - docs/how-to/rotate-ca.md
       - Troubleshoot:
-          - docs/how-to/troubleshoot-services.md
           - docs/how-to/debug-tasks.md
           - docs/how-to/troubleshoot-networks.md
           - docs/how-to/recover-quorum.md
