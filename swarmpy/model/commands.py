@@ -923,6 +923,8 @@ class JudgeRelease(Command, frozen=True, kw_only=True, tag="judge-release"):
     service: str = ""
     baselines: tuple[RouteBaseline, ...] = ()
     answered_after: int | None = None
+    statuses: dict[str, int] = {}
+    """Once it has passed, the latest HTTP status of each route whose probe failed before the release."""
 
 
 class AddReceiver(Command, frozen=True, kw_only=True, tag="add-receiver"):

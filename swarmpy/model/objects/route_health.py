@@ -34,7 +34,7 @@ class RouteFailure(StrictStruct, frozen=True, kw_only=True):
     max_requests: int = 0
     """The limit that would end an overload, or 0 if none would help."""
     probed: bool = False
-    """Whether the readiness probe has failed for a minute too. The failure then lasts until that passes."""
+    """Whether the readiness probe has failed for a minute or after a change, and so must pass to end it."""
 
 
 class Replacement(StrictStruct, frozen=True, kw_only=True):

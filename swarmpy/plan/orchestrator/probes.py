@@ -3,12 +3,16 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.limits import MAX_PROBES
-from swarmpy.model.objects import Service, Task
+from swarmpy.model.objects import RouteFailure, RouteHealth, Service, Task
 from swarmpy.model.route_probes import is_turned_off, passes, probe_path
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.orchestrator.probe_history import last_to_pass
+from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
 PROBED_TASKS = 2
@@ -69,11 +73,41 @@ def describe_failure(routes: Iterable[Route], statuses: Mapping[str, int]) -> st
     return ""
 
 
-def lasting_failure(state: ClusterState, service: Service) -> str:
-    """Return that sentence if none of the service's running tasks has passed a probe that passed before."""
+def task_answers(state: ClusterState, service: Service) -> dict[str, int]:
+    """Return the best status that a running task has given, for each route whose probe has passed before."""
     routes = proven_routes(state, service)
     if not routes:
-        return ""
+        return {}
     answers = [dict(task.status.answers) for task in serving_tasks(state, service)]
     best = {route.address: best_status(one.get(route.address, 0) for one in answers) for route in routes}
-    return describe_failure(routes, {address: status for address, status in best.items() if status})
+    return {address: status for address, status in best.items() if status}
+
+
+def record_failures(
+    now: int, state: ClusterState, service: Service, statuses: Mapping[str, int]
+) -> list[Change]:
+    """Store the routes that fail their probe at the end of a change.
+
+    That makes each a problem, and has the leader probe it until there is evidence that it works.
+    """
+    routes = [
+        one for one in service.view.routes if one.address in statuses and not passes(statuses[one.address])
+    ]
+    if not routes or not gate_is_open(state):
+        return []
+    stored = state.route_health.get(service.id) or RouteHealth(id=service.id)
+    failures = {one.route: one for one in stored.failures}
+    for route in routes:
+        evidence = f"{describe_status(route, statuses[route.address])} after the last change"
+        failure = failures.get(route.address) or RouteFailure(
+            route=route.address, since=now, evidence=evidence
+        )
+        failures[route.address] = replace(failure, probed=True)
+    health = replace(stored, failures=tuple(failures.values()))
+    return [] if health == stored else [Put(health, "its site still fails")]
+
+
+def recorded_failures(state: ClusterState, service: Service) -> set[str]:
+    """Return the addresses of the service's routes that are stored as failing their probe."""
+    health = state.route_health.get(service.id)
+    return {one.route for one in health.failures if one.probed} if health else set()

@@ -26,7 +26,7 @@ from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
-lazy from swarmpy.plan.orchestrator import old_tasks
+lazy from swarmpy.plan.orchestrator import old_tasks, probes
 
 COMPLETED, ROLLBACK_COMPLETED = "completed", "rollback_completed"
 PAUSED_STATES = frozenset({update_failures.PAUSED, update_failures.ROLLBACK_PAUSED})
@@ -69,7 +69,7 @@ def reconcile_update(
     monitor_until = progress.last_done_at + monitor_period(config)
     # The status must precede the tasks: only a prefix of a large plan is committed, and failures before the
     # status exists are not attributed to the update.
-    changes += _update_status(now, service, progress, monitor_until)
+    changes += _update_status(now, state, service, progress, monitor_until)
     stranded_until = [until for until in progress.stranded if until > now]
     wake_times = [*progress.delayed, *progress.failed, *stranded_until, *standby_ends]
     if active and monitor_until > now:
@@ -190,7 +190,9 @@ def _update_slot(
     return [*changes, Put(task, reason)]
 
 
-def _update_status(now: int, service: Service, progress: UpdateProgress, monitor_until: int) -> list[Change]:
+def _update_status(
+    now: int, state: ClusterState, service: Service, progress: UpdateProgress, monitor_until: int
+) -> list[Change]:
     """Start the update status when a slot is dirty, and complete it after the last slot's monitor period."""
     status = service.update
     in_progress = update_failures.is_updating(service)
@@ -209,6 +211,8 @@ def _update_status(now: int, service: Service, progress: UpdateProgress, monitor
     keeps_cause = is_judged and status_text.update_reason(status.message) == "rolled-back"
     message = status.message if keeps_cause else MESSAGE_COMPLETED[status.state]
     completed = msgspec.structs.replace(status, state=final_state, completed_at=now, message=message)
-    return [
-        Put(msgspec.structs.replace(service, update=completed), f"update of service {service.name} completed")
-    ]
+    changes: list[Change] = []
+    if service.view.routes:
+        changes += probes.record_failures(now, state, service, probes.task_answers(state, service))
+    reason = f"update of service {service.name} completed"
+    return [*changes, Put(msgspec.structs.replace(service, update=completed), reason)]

@@ -2,10 +2,12 @@
 
 import asyncio
 import logging
+from contextlib import suppress
 
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Node
+from swarmpy.model.route_probes import passes
 from swarmpy.model.streams.route_health import MAX_PROBE_TIMEOUT, READ, Report
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
@@ -32,7 +34,7 @@ async def judge_routes(leader: LeaderContext) -> None:
             judge = _Judge(leader, group)
             while True:
                 await judge.survey()
-                await asyncio.sleep(INTERVAL)
+                await judge.pause()
                 await watch.wait_until(_has_work)
 
 
@@ -41,7 +43,8 @@ def _has_findings(node: Node | None) -> bool:
 
 
 def _may_give_work(before: ClusterState, after: ClusterState) -> bool:
-    if before.services is not after.services and len(after.route_health):
+    has_changed = before.services is not after.services or before.route_health is not after.route_health
+    if has_changed and len(after.route_health):
         return True
     return any(_has_findings(after.nodes.get(key)) for key in changed_ids(before.nodes, after.nodes))
 
@@ -60,6 +63,14 @@ class _Judge:
         self._reports: dict[str, Report] = {}
         self._probes = SiteProbes()
         self._probing: set[str] = set()
+        self._has_passed = asyncio.Event()
+
+    async def pause(self) -> None:
+        """Wait for the next survey. A probe that passes starts it at once, because that may end a problem."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(INTERVAL):
+                await self._has_passed.wait()
+        self._has_passed.clear()
 
     async def survey(self) -> None:
         leader = self._leader
@@ -88,4 +99,6 @@ class _Judge:
         statuses = await probe_tasks(self._leader.open_stream, self._leader.state, order, MAX_PROBE_TIMEOUT)
         if address in statuses:
             self._probes.add(self._leader.now(), address, statuses[address])
+            if passes(statuses[address]):
+                self._has_passed.set()
         self._probing.remove(address)

@@ -105,8 +105,10 @@ def _lasting_failure(
         known = known or _failure_by_probe(state.services[stored.id], address, probe, periods)
         return replace(known, probed=True)
     if known is not None and known.probed and address in survey.probes:
-        has_ended = probe and probe.has_passed and not failures.failing_periods(periods)
-        return None if has_ended or failures.serves_many(periods) else known
+        has_passed = probe and probe.has_passed and probe.at > known.since
+        has_ended = has_passed and not failures.failing_periods(periods)
+        later = periods[: (now - known.since) // (PERIOD * SECOND)]
+        return None if has_ended or failures.serves_many(later) else known
     if known is not None:
         is_silent = not any(one.requests for one in periods)
         is_unknown = _lacks_findings(state, survey) or (is_silent and _may_have_lost_requests(now, state))

@@ -24,19 +24,20 @@ def health_problems(facts: Facts) -> Iterator[Problem]:
     """Yield the failing routes and the ejected tasks."""
     for health in facts.state.route_health:
         if service := facts.state.services.get(health.id):
-            yield from _problems(facts.state, service)
+            yield from _problems(facts.now, facts.state, service)
 
 
-def health_notes(_now: int, state: ClusterState, service: Service) -> Iterator[str]:
+def health_notes(now: int, state: ClusterState, service: Service) -> Iterator[str]:
     """Yield the same for `explain`."""
     if service.id in state.route_health:
-        for problem in _problems(state, service):
+        for problem in _problems(now, state, service):
             yield f"{problem.kind} {problem.name}: {problem.label.lower()}: {problem.detail}"
 
 
-def _problems(state: ClusterState, service: Service) -> Iterator[Problem]:
+def _problems(now: int, state: ClusterState, service: Service) -> Iterator[Problem]:
     health = state.route_health[service.id]
     for failure in health.failures:
+        is_new = failure.probed and now < failure.since + MINUTE  # its backend may still be starting
         problem = Problem(
             kind="route",
             subject=failure.route,
@@ -47,7 +48,7 @@ def _problems(state: ClusterState, service: Service) -> Iterator[Problem]:
             fix=_advice(state, service, failure),
             link=f"services/{service.id}",
             stack=stack_of(service),
-            delay=0,
+            delay=MINUTE if is_new else 0,
         )
         if failure.cause == "limit":
             problem = replace(problem, kind="overload", label="Overloaded", severity="warning")

@@ -48,7 +48,7 @@ class SiteProbes:
 
     def __init__(self) -> None:
         self.results: dict[str, Result | None] = {}
-        """The addresses of the routes that are being probed, each with its result once there is one."""
+        """The addresses of the routes that the probe decides on, each with its result once there is one."""
 
     def choose(self, now: int, state: ClusterState, reports: Mapping[str, Report]) -> dict[str, ProbeOrder]:
         """Return the probes that are due, by route address."""
@@ -59,11 +59,11 @@ class SiteProbes:
         for service, route in cluster_routes(state):
             if route.address not in suspects or route not in proven_routes(state, service):
                 continue
-            if tasks := serving_tasks(state, service)[:PROBED_TASKS]:
-                result = earlier.get(route.address)
-                self.results[route.address] = result if result and now < result.at + MAX_GAP else None
-                if result is None or not result.has_passed or now >= result.at + PAUSE:
-                    orders[route.address] = ProbeOrder(tuple(tasks), (route.address,))
+            tasks = serving_tasks(state, service)[:PROBED_TASKS]
+            result = earlier.get(route.address) if tasks else None
+            self.results[route.address] = result if result and now < result.at + MAX_GAP else None
+            if tasks and (result is None or not result.has_passed or now >= result.at + PAUSE):
+                orders[route.address] = ProbeOrder(tuple(tasks), (route.address,))
         return orders
 
     def add(self, now: int, address: str, status: int) -> None:

@@ -6,7 +6,7 @@ earlier tasks answered, so a running task is probed at a slowing rate until it h
 """
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Protocol
 
 from swarmpy.model.limits import MAX_PROBES
@@ -132,12 +132,16 @@ def judge(assigned: AssignedTask, one: ProbedContainer) -> Verdict:
 
 
 def follow_up(assigned: AssignedTask, one: ProbedContainer, recorded: Statuses) -> list[AwaitAnswer]:
-    """Return the probes that a running task has yet to pass. `recorded` is from its status."""
+    """Return the probes that a running task has yet to pass. `recorded` is from its status.
+
+    A task with a health check gets its first request here. Only a probe that has passed can show later that
+    the site is broken.
+    """
     statuses = dict(recorded)
     return [
-        AwaitAnswer(assigned.id, one.id, one.pid, probe)
+        AwaitAnswer(assigned.id, one.id, one.pid, replace(probe, passive=False))
         for _, probe in _probes(assigned, one)
-        if not probe.passive and not passes(statuses.get(probe.route, 0))
+        if not passes(statuses.get(probe.route, 0))
     ]
 
 

@@ -10,7 +10,7 @@ from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.model.commands import JudgeRelease
 from swarmpy.model.objects import Release, Service
 from swarmpy.plan.lookup.needs import declared_behind
-from swarmpy.plan.orchestrator.probes import serving_tasks
+from swarmpy.plan.orchestrator.probes import record_failures, serving_tasks
 from swarmpy.plan.orchestrator.update import COMPLETED
 from swarmpy.plan.orchestrator.update_failures import (
     PAUSED,
@@ -37,6 +37,8 @@ def record(ledger: Ledger, command: JudgeRelease) -> None:
     if command.answered_after is not None:
         check = replace(check, answered_after=command.answered_after)
     ledger.put(replace(release, route_check=check))
+    for routed in filter(None, (ledger.state.service_named(one.service) for one in check.baselines)):
+        ledger.apply(record_failures(ledger.now, ledger.state, routed, command.statuses))
     for service in suspects:
         ledger.apply(_fail(ledger.now, ledger.state, release, service, f"because {command.reason}"))
 

@@ -65,6 +65,7 @@ class ReleaseJudge:
         rollout = Rollout(now, state, release)
         is_over = not (release.steps or rollout.is_updating or rollout.is_suspended)
         suspicion = reported_excuse = unrepaired = ""
+        statuses: dict[str, int] = {}
         for routed, watch in self._current(now, state, release, rollout):
             excuse = self._faults[routed.name].check(now, state, routed) if watch.suspicion else ""
             if watch.began_at < now and routed.name in samples:
@@ -73,13 +74,18 @@ class ReleaseJudge:
                 return JudgeRelease(id=release.id, state="failed", reason=watch.failure, service=routed.name)
             self._answered_after = max(self._answered_after, watch.unavailable_for(now))
             is_over = is_over and watch.is_clear
-            unrepaired = unrepaired or watch.unrepaired
+            unrepaired = unrepaired or probes.describe_failure(watch.failed_before, watch.statuses)
+            statuses |= watch.statuses
             if watch.suspicion and not suspicion:
                 suspicion = excuse + watch.suspicion
                 reported_excuse = excuse
         if is_over:
             return JudgeRelease(
-                id=release.id, state="passed", reason=unrepaired, answered_after=self._answered_after
+                id=release.id,
+                state="passed",
+                reason=unrepaired,
+                answered_after=self._answered_after,
+                statuses=statuses,
             )
         was_suspected = bool(release.route_check and release.route_check.reason)
         if (bool(suspicion), reported_excuse) == (was_suspected, self._reported_excuse):
@@ -127,8 +133,8 @@ class _Watch:
         self.failed_before = [
             route for route in probes.probed_routes(routed) if route in proven and route not in self.demands
         ]
-        self.unrepaired = ""
-        """How one of the routes that `failed_before` still fails. That does not count against the release."""
+        self.statuses: dict[str, int] = {}
+        """The latest answers of the routes that `failed_before`. They do not count against the release."""
         self.is_clear = False
         """Whether it has seen enough, and has no objection."""
         self.suspicion = self.failure = ""
@@ -145,7 +151,8 @@ class _Watch:
     def add(self, now: int, routed: Service, sample: Sample, rollout: Rollout, *, excused: bool) -> None:
         """Judge again after a sample. While errors are `excused`, they are only suspected."""
         self.suspicion = self.failure = ""
-        self.unrepaired = probes.describe_failure(self.failed_before, sample.statuses)
+        answered = sample.statuses.keys() & {route.address for route in self.failed_before}
+        self.statuses = {address: sample.statuses[address] for address in sorted(answered)}
         warm_up = rollout.warm_up(routed)
         answer_wait = max(rollout.answer_wait(routed), warm_up)
         # The judge of its own update goes first, and its old tasks may not suit the new backends.
