@@ -103,7 +103,7 @@ class DataRollbackApi:
             manifests = await self._manifests(state, following)
             source, times = choice.source_before(state, following, manifests), ()
             is_of_its_time = False
-        target, notes = choice.without_failures(state, target)
+        state, target, notes = choice.without_failures(state, target)
         chosen = choice.choose_volumes(state, source, params.volumes)
         if (user := restricted_user()) is not None:
             for restore in chosen.restores:

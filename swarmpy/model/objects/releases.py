@@ -141,6 +141,10 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     """The settings that `specs` include. A new release brings those that it stores."""
     finished: tuple[str, ...] | None = None
     """The services, other than jobs, that had run to completion when the next release began, if known."""
+    held: dict[str, str] = {}
+    """The services that waited for their dependencies when the next release began, each with the ID of the
+    `ReleaseSpec` that it ran meanwhile, or "" if it had never started.
+    """
     route_check: RouteCheck | None = None
     started_nothing: bool = False
     """Whether it is known to have failed before any of its tasks could start."""

@@ -153,7 +153,7 @@ def last_using(state: ClusterState, kind: str, name: str) -> int:
     index = state.indexes["release-spec", "file"]
     revisions = state.revisions(REGISTRY[kind], name)
     specs = [spec for revision in revisions for spec in index.get(revision.id, {}).values()]
-    users = (item for spec in specs for item in releases_of(state, spec.stack) if spec.id in item.specs)
+    users = (item for spec in specs for item in releases_of(state, spec.stack) if spec.id in _spec_ids(item))
     return max((item.number for item in users), default=0)
 
 
@@ -172,10 +172,14 @@ def limit(state: ClusterState) -> int:
     return label.DEFAULT_LIMIT
 
 
+def _spec_ids(release: Release) -> tuple[str, ...]:
+    return (*release.specs, *filter(None, release.held.values()))
+
+
 def drop(state: ClusterState, stack: str, dropped: list[Release], unused: set[str]) -> Iterator[Delete]:
     """Delete releases, and those of their specs and of `unused` that no other release has."""
     gone = {item.id for item in dropped}
-    needed = {key for item in releases_of(state, stack) if item.id not in gone for key in item.specs}
+    needed = {key for item in releases_of(state, stack) if item.id not in gone for key in _spec_ids(item)}
     yield from (Delete("release", key, "release expired") for key in sorted(gone))
-    for key in sorted(unused.union(*(item.specs for item in dropped)) - needed):
+    for key in sorted(unused.union(*map(_spec_ids, dropped)) - needed):
         yield Delete("release-spec", key, "release expired")

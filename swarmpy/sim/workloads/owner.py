@@ -101,6 +101,8 @@ class Owner:
         self._releases = {shop.name: _Releases() for shop in self.shops}
         self._ways_back: list[WayBack] = []
         self._version = 1
+        self._held: set[str] = set()
+        """The web images that wait for a job that always fails."""
         self.counts = Counter[str]()
         steps: dict[Callable[[Shop], Awaitable[None]], int] = {
             self._release: 5,
@@ -171,6 +173,9 @@ class Owner:
         replacements = self._ledger.take_replacements()
         for rule, text in self._ledger.check_outcome(promised, replacements, start, succeeded=succeeded):
             self._violate(rule, f"'{command}': {text}")
+        for at, _, image in self._applications.starts:
+            if at >= start and image in self._held:
+                self._violate("migrated", f"'{command}' has started {image}, whose job has failed")
         return replacements
 
     def _violate(self, rule: str, text: str) -> None:
@@ -227,6 +232,8 @@ class Owner:
         self._version += 1
         releases = self._releases[shop.name]
         releases.code = releases.code.with_images(self._version, **images)
+        if releases.code.job.startswith(BAD_JOB):
+            self._held.add(releases.code.web)
         return releases.code
 
     async def _release(self, shop: Shop) -> None:

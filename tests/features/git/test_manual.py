@@ -13,7 +13,7 @@ from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.features.stacks.plan.settings.deployment import listed, with_flags
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, Unavailable
-from swarmpy.model.labels import ROUTES_LABEL, cron
+from swarmpy.model.labels import ROUTES_LABEL, cron, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import FollowSettings, Release, StackGrants
 from swarmpy.plan.levels import FEATURE_LEVEL
@@ -414,3 +414,20 @@ def test_new_settings_do_not_retry_a_commit_whose_migration_has_run():
         assert status.last_build(h.state, "s").commit == h.releases[0].commit
         h.build(*with_migration(1, env=[f"A={value}"], Mode=JOB))
     assert h.migrations == ["migrate:1", "migrate:2"]
+
+
+def test_new_variables_after_a_rollback_to_a_failed_commit_do_not_start_what_its_job_held():
+    def commit(version, job, env=()):
+        waits = {dependencies.LABEL: "s_migrate:completed"}
+        return member("web", f"app:{version}", env=env, labels=waits), member(
+            "migrate", f"migrate:{job}", restart="none", Mode=JOB
+        )
+
+    h = Followed()
+    for version, job in ((1, 1), (2, "crash"), (3, 3)):
+        h.push(*commit(version, job))
+    h.roll_back(2)
+    h.follow(redeploy=False, repeat_running=True)
+    assert status.last_build(h.state, "s").commit == h.releases[1].commit
+    h.build(*commit(2, "crash", env=["A=1"]))
+    assert h.images("s_web") == {"app:1"}

@@ -97,8 +97,8 @@ class Cloning:
             self._data.moment = moment
             self._notes += moment.notes
             if moment.release is not None:
-                release, notes = without_failures(state, moment.release)
-                original = blueprint.earlier(state, release)
+                with_specs, release, notes = without_failures(state, moment.release)
+                original = blueprint.earlier(with_specs, release)
                 self._notes += notes
             elif not self._params.overwrite:
                 raise FailedPrecondition(

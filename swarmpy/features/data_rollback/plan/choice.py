@@ -9,8 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan.moments import Entries, Moment
 from swarmpy.features.stacks.plan.deploy import Step
-from swarmpy.features.stacks.plan.releases import rollback, run_once
-from swarmpy.features.stacks.plan.settings.stored import of_release
+from swarmpy.features.stacks.plan.releases import held, rollback, run_once
 from swarmpy.model.commands import RemoveService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.ids import SHORT_ID_LENGTH
@@ -154,31 +153,25 @@ def _offer(now: int, state: ClusterState, release: Release, named: Sequence[str]
     return f"'{command}' sets aside the writes since release {release.number} ({when})"
 
 
-def without_failures(state: ClusterState, target: Release) -> tuple[Release, list[str]]:
-    """Give each service that failed in the release its last spec that did not, and return a note on each.
+def without_failures(state: ClusterState, target: Release) -> tuple[ClusterState, Release, list[str]]:
+    """Return the release `held.as_it_ran`, in which each service that failed has its last spec that did not.
 
     A release records the spec that it asked for, even if the service then rolled back by itself.
     """
+    state, target, waited = held.as_it_ran(state, target)
+    notes = list(waited.values())
     kept = history.specs_of(state, target)
-    ids, notes = set(target.specs), []
-    settings = of_release(state, target)
-    declared = dict(settings.declared)
     for name in sorted(kept.keys() & set(target.failed)):
         versions = reversed(history.versions_of(state, target.stack, name))
-        good = (
-            (one, spec) for one, spec in versions if one.number < target.number and name not in one.failed
-        )
+        earlier = ((one, spec) for one, spec in versions if one.number < target.number)
+        good = ((one, spec) for one, spec in earlier if name not in (*one.failed, *one.held))
         release, spec = next(good, (target, kept[name]))
         if spec.id != kept[name].id and not data.is_unscheduled_job(service_view(specs.text_of(spec))):
-            ids.remove(kept[name].id)
-            ids.add(spec.id)
-            declared.pop(name, None)  # the spec includes the settings of its own release
-            if values := of_release(state, release).declared.get(name):
-                declared[name] = values
+            target = held.with_spec(state, target, name, spec.id, release)
             notes.append(
                 f"service {name} failed in release {target.number}, so it returns to release {release.number}"
             )
-    return replace(target, specs=tuple(sorted(ids)), settings=replace(settings, declared=declared)), notes
+    return state, target, notes
 
 
 def preceding(manifests: Sequence[ResticSnapshot], release: Release) -> list[ResticSnapshot]:

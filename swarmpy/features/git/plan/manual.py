@@ -61,6 +61,8 @@ def _skipped_jobs(state: ClusterState, stack: Stack, build: Build) -> frozenset[
     for release in reversed(history.releases_of(state, stack.name)):
         if release.restores:
             *_, origin = history.lineage(state, stack.name)
+            if origin.held:  # its services have yet to see those jobs complete
+                break
             views = (service_view(text) for text, _ in stack.services)
             return frozenset(view.name for view in views if run_once.runs_once(state, origin, view))
         if release.source == "deploy" and release.commit != build.commit:

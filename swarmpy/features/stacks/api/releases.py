@@ -182,7 +182,7 @@ class ReleasesApi:
                 skip_default_line()
             else:
                 await audit(request, stack=stack, release=target.number)
-                release = rollback.release_for(state, target, key, params.message)
+                release = rollback.release_for(state, target, key, params.message, run_jobs=params.run_jobs)
                 follows = current.number if params.current is None else params.current
                 number = await shielded(
                     apply_as_release(self._context, state, release, steps, applied, follows)

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.releases import progress, retention, run_once
+from swarmpy.features.stacks.plan.releases import held, progress, retention, run_once
 from swarmpy.features.stacks.plan.releases.steps import MAX_BYTES
 from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model.ids import derive_id
@@ -60,6 +60,10 @@ class Ledger:
             last = self.store_specs(replace(first, applied_at=self.now), found)
         if (finished := run_once.finished_services(self.state, last)) is not None:
             last = self.put(replace(last, finished=finished))
+        waiting, changes = held.survey(self.state, last)
+        if waiting and gate_is_open(self.state):
+            self.apply(changes)
+            last = self.put(replace(last, held=waiting))
         if last.site_failure and failing_sites.has_recovered(self.state, last):
             last = self.put(replace(last, site_failure=""))
         may_recover = last.state == "failed" and last.specs and release_outcome.is_in_effect(self.state, last)

@@ -1,6 +1,6 @@
 """The steps that return a stack to the specs of an earlier release."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 
 from msgspec.structs import replace as replace_fields
@@ -8,7 +8,7 @@ from msgspec.structs import replace as replace_fields
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, networks, services
 from swarmpy.features.stacks.plan.deploy.diff import changed_paths
 from swarmpy.features.stacks.plan.deploy.draft import Draft
-from swarmpy.features.stacks.plan.releases import run_once
+from swarmpy.features.stacks.plan.releases import held, run_once
 from swarmpy.features.stacks.plan.settings import rollbacks, stored
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
@@ -117,8 +117,23 @@ def _with_settings(state: ClusterState, target: Release, stack: Stack) -> Stack:
     return rollbacks.apply(state, target, stack, keeps_counts=default is not None and default.id == target.id)
 
 
-def release_for(state: ClusterState, target: Release, key: str, message: str) -> Release:
+def _restored(
+    state: ClusterState, target: Release, *, run_jobs: bool
+) -> tuple[ClusterState, Release, dict[str, str]]:
+    """Return `held.as_it_ran`, unless the jobs run again, for which the updates then wait again."""
+    if run_jobs:
+        return state, target, {}
+    try:
+        return held.as_it_ran(state, target)
+    except FailedPrecondition as error:
+        raise StackError("stack", target.stack, error) from None
+
+
+def release_for(
+    state: ClusterState, target: Release, key: str, message: str, *, run_jobs: bool = False
+) -> Release:
     """Return the release, without its steps, that rolls the stack back to `target`. Raises StackError."""
+    state, target, _ = _restored(state, target, run_jobs=run_jobs)
     release = Release(
         id=key,
         stack=target.stack,
@@ -147,6 +162,7 @@ def plan(
 
     The services in `leave` stay as they are, and none waits for them.
     """
+    state, target, warnings = _restored(state, target, run_jobs=run_jobs)
     kept = history.specs_of(state, target)
     texts = _declared(state, target)
     skipped = {
@@ -159,7 +175,9 @@ def plan(
     stack = _with_settings(state, target, Stack(target.stack, services=wanted, exact_files=True, user=user))
     draft = Draft(now, without_removed(state), stack, seed, admit)
     for service in owned(state, SERVICE, target.stack):
-        if service.name not in kept:
+        if service.name in target.held and service.name not in kept and service.awaits_start:
+            draft.add(Step("service", service.name, "keep", service.id))
+        elif service.name not in kept:
             _remove(draft, service, run_jobs=run_jobs)
     draft.stage += 1
     for name, network in history.specs_of(state, target, "network").items():
@@ -174,7 +192,14 @@ def plan(
             note = "the job is left as it is; --run-jobs restores it and runs it again"
             draft.add(Step("service", name, "keep", job.id if job else "", notes=(note,)))
     untouched = {name.lower() for name in (*skipped, *leave)}
-    return [_finish(state, step, restored.get(step.name, ""), untouched) for step in draft.steps]
+    steps = [_finish(state, step, restored.get(step.name, ""), untouched) for step in draft.steps]
+    return [_with_warning(step, warnings) for step in steps]
+
+
+def _with_warning(step: Step, warnings: Mapping[str, str]) -> Step:
+    if step.kind != "service" or step.name not in warnings:
+        return step
+    return replace(step, warnings=(*step.warnings, warnings[step.name]))
 
 
 def _auth(state: ClusterState, kept: ReleaseSpec) -> str:

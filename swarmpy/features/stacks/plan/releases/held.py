@@ -1,0 +1,71 @@
+"""What a release ran in place of the updates that waited for their dependencies.
+
+A release records the specs that it asked for. A rollback runs no job and waits for none, so restoring those
+would start a version whose migration has failed.
+"""
+
+from msgspec.structs import replace
+
+from swarmpy.features.stacks.plan.settings import stored
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.objects import Release
+from swarmpy.plan.releases import history, specs
+from swarmpy.state.changes import Put
+from swarmpy.state.cluster_state import ClusterState
+
+
+def survey(state: ClusterState, latest: Release) -> tuple[dict[str, str], list[Put]]:
+    """Return `Release.held` for a stack's latest release, and the changes that store its specs."""
+    kept = history.specs_of(state, latest)
+    found = {}
+    changes = []
+    for service in (one for one in state.held_services() if one.name in kept):
+        if service.awaits_start:
+            found[service.name] = ""
+            continue
+        spec = specs.of_service(state, replace(service, held=None))
+        found[service.name] = spec.id
+        if spec.id not in state.release_specs:
+            changes.append(Put(spec, "release"))
+    return found, changes
+
+
+def as_it_ran(state: ClusterState, target: Release) -> tuple[ClusterState, Release, dict[str, str]]:
+    """Return a state that has the specs which a release ran, the release with those, and notes by service.
+
+    The result's `held` has only the services that never started, which it lacks. Raises FailedPrecondition.
+    """
+    held = target.held
+    if target == history.latest(state, target.stack):
+        held, changes = survey(state, target)
+        state = state.with_changes(changes)
+    kept = history.specs_of(state, target)
+    notes = {}
+    for name in sorted(held.keys() & kept.keys()):
+        key = held[name]
+        if key != kept[name].id:
+            releases = reversed(history.releases_of(state, target.stack))
+            origin = next((one for one in releases if key in one.specs), target)
+            target = with_spec(state, target, name, key, origin)
+            outcome = "it gets the version that it ran then" if key else "it is left out"
+            notes[name] = (
+                f"service {name} waited for its dependencies in release {target.number}, so {outcome}"
+            )
+    if kept and not history.specs_of(state, target):
+        raise FailedPrecondition(f"no service started in release {target.number}: choose another one")
+    return state, replace(target, held={name: key for name, key in held.items() if not key}), notes
+
+
+def with_spec(state: ClusterState, target: Release, name: str, key: str, origin: Release) -> Release:
+    """Return `target` with the spec `key` for a service, which includes the settings of `origin`.
+
+    With an empty `key`, it lacks the service.
+    """
+    settings = stored.of_release(state, target)
+    declared = {other: values for other, values in settings.declared.items() if other != name}
+    ids = set(target.specs) - {history.specs_of(state, target)[name].id}
+    if key:
+        ids.add(key)
+        if values := stored.of_release(state, origin).declared.get(name):
+            declared[name] = values
+    return replace(target, specs=tuple(sorted(ids)), settings=replace(settings, declared=declared))
