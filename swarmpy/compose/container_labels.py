@@ -8,7 +8,6 @@ from swarmpy.compose import keys, shortforms
 from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.readers import Reader, Section, boolean, lenient, pairs, parsed, sequence, string
 from swarmpy.compose.scope import omit_empty
-from swarmpy.model.compose_terms import SHARED_NETWORK_ADVICE
 from swarmpy.model.labels import lifecycle_hooks
 from swarmpy.model.labels.engine_options import OPTIONS, Option
 
@@ -22,7 +21,10 @@ _DEFAULTS = {
 """The values that ask for what happens anyway."""
 _JOINS = re.compile(r"(service|container):.*")
 _JOIN_ADVICE = {
-    "network_mode": SHARED_NETWORK_ADVICE,
+    "network_mode": (
+        "remove it, and reach the other service by its name. For a VPN, put this service only on a network "
+        "with `internal: true` and use the VPN's service as its proxy, or run both in one container"
+    ),
     "pid": "run both in one container",
     "ipc": "run both in one container, or give both `ipc: host` and one node",
 }

@@ -76,11 +76,6 @@ _FLAGS = {
     r"--(gateway|subnet)": r"`\1` under `ipam.config`",
 }
 _COMMAND = re.compile(r"('(?:swarmpy|docker) [^']*')")
-SHARED_NETWORK_ADVICE = (
-    "remove it, and reach the other service by its name. For a VPN, put this service only on a network with "
-    "`internal: true` and use the VPN's service as its proxy, or run both in one container"
-)
-"""What to do in place of a `network_mode` that names a service or a container."""
 
 
 def key_of(kind: str, path: str) -> str:

@@ -14,7 +14,6 @@ from swarmpy.features.history.api.record_query import RecordQuery
 from swarmpy.features.history.api.timeline import _entries
 from swarmpy.features.history.plan import records, subjects
 from swarmpy.features.snapshots.plan import retention, room
-from swarmpy.features.stacks.plan import shared_networks
 from swarmpy.model import decoding
 from swarmpy.model.labels import NAMESPACE_LABEL, ROUTES_LABEL, routes
 from swarmpy.model.lifecycle import TaskState
@@ -144,12 +143,6 @@ def test_a_log_search_of_all_sources_finds_the_chunks_of_an_hour_with_one_query(
         connection.set_trace_callback(queries.append)
     assert (len(store.rows(NOW, sources)), len(queries)) == (STACKS, 1)
     store.files.close()
-
-
-def test_the_risk_of_an_ignored_network_mode_visits_each_service_once(state, calls_of):
-    views = calls_of(Service, "view")
-    assert not list(shared_networks.risks(SimpleNamespace(state=state)))
-    assert len(views) == STACKS
 
 
 def test_finding_the_users_of_a_volume_describes_no_other_volume(state, calls_of):

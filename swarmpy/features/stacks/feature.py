@@ -12,7 +12,7 @@ lazy from swarmpy.features.stacks.api.handlers import StacksApi
 lazy from swarmpy.features.stacks.api.passwords import PasswordsApi
 lazy from swarmpy.features.stacks.api.releases import ReleasesApi
 lazy from swarmpy.features.stacks.leader import ReleaseDriver
-lazy from swarmpy.features.stacks.plan import passwords, reading, shared_networks
+lazy from swarmpy.features.stacks.plan import passwords, reading
 lazy from swarmpy.features.stacks.plan.releases import admission, problems
 lazy from swarmpy.features.stacks.plan.settings import requests
 lazy from swarmpy.manager.leader_loop import LeaderLoop
@@ -35,7 +35,7 @@ class Stacks(Feature):
             recorders=(admission.with_record, reading.end_for_other_clients),
             wrappers=(requests.admit,),
             problems=(problems.release_problems,),
-            risks=(shared_networks.risks, passwords.risks),
+            risks=(passwords.risks,),
         )
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:

@@ -133,7 +133,7 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     warnings: tuple[str, ...] = ()
     """The keys of a deployment's warnings; see model/warning_keys.py."""
     optional_keys: tuple[str, ...] = ()
-    """What version 0.8.0 recorded of Compose keys; see features/stacks/plan/shared_networks.py."""
+    """What releases up to 0.8.0 recorded of Compose keys. It is kept so that their state opens."""
     already_failing: tuple[tuple[str, int], ...] = ()
     """The services that were failing when it began, each with its number of healthy slots."""
     overrides: tuple[Override, ...] = ()

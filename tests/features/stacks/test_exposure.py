@@ -1,14 +1,11 @@
 """`stack deploy` opens no private port, and does not ignore `network_mode`, against an in-memory cluster."""
 
 import asyncio
-import hashlib
 import re
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.cli.main import main
-from swarmpy.state.changes import Put
 from tests.features.stacks.api_harness import finish, stack
 from tests.features.stacks.deploy_command import deploy
 
@@ -98,23 +95,13 @@ async def test_an_open_port_that_bypasses_a_new_protection_is_named_until_it_is_
 
 
 @pytest.mark.parametrize("mode", ["service:vpn", "container:vpn"])
-async def test_a_shared_network_is_refused_and_a_risk_where_it_was_skipped(rig, deploy, capfd, mode):
-    async def status():
-        await swarmpy(rig, "status")
-        return " ".join(capfd.readouterr().out.split())
-
+async def test_a_shared_network_is_refused(rig, deploy, mode):
     plain = "services: {vpn: {image: 'vpn:1'}, app: {image: 'app:1'}}"
     shared = plain.replace("'app:1'", f"'app:1', network_mode: '{mode}'")
     code, output = await deploy(text=shared)
     assert (code, "`internal: true`" in output, len(rig.control.current.services)) == (1, True, 0)
     await deploy(text=plain)
     assert (await deploy(text=shared))[0] == 1
-    [release] = rig.control.current.releases
-    recorded = hashlib.sha256(b"shop_app network_mode: service:NAME").hexdigest()[:12]  # by 0.8.0
-    rig.control.evolve([Put(replace(release, optional_keys=(recorded,)))])
-    assert "shop_app: Ignored network_mode. Fix: remove it" in await status()
-    await deploy(text=plain)
-    assert "network_mode" not in await status()
 
 
 async def test_none_is_applied_to_a_running_service_and_takes_no_port_or_route(rig, deploy, capfd):

@@ -20,7 +20,7 @@ from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.api import nodes
 from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_as_release
 from swarmpy.features.stacks.plan import deploy as stacks
-from swarmpy.features.stacks.plan import ports, shared_networks, temporary
+from swarmpy.features.stacks.plan import ports, temporary
 from swarmpy.features.stacks.plan.deploy.model import render_step
 from swarmpy.features.stacks.plan.settings import deployment, stored
 from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files, with_layer_databases
@@ -212,8 +212,7 @@ class StacksApi:
         """Apply the steps, and return the number of their release if they make one.
 
         A deployment that changes nothing is a release only if the last release did not succeed, or if it
-        lacks a variable that the last one had, or if it changes a setting or which `network_mode` is
-        ignored.
+        lacks a variable that the last one had, or if it changes a setting.
         """
         name = stack.name
         last = history.latest(state, name)
@@ -221,10 +220,7 @@ class StacksApi:
         has_fewer = params.variables is not None and not params.variables.issuperset(
             history.variables_in_use(state, name) or ()
         )
-        has_other_modes = shared_networks.has_any(state, name)
-        has_changes = (
-            has_other_modes or stored.differ(state, stack.settings) or any(step.command for step in steps)
-        )
+        has_changes = stored.differ(state, stack.settings) or any(step.command for step in steps)
         if stack.is_partial or not (unproven or has_fewer or has_changes):
             await apply(self._context, steps, applied)
             return None
