@@ -5,7 +5,7 @@ import logging
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing, asynccontextmanager, suppress
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Protocol
 
@@ -88,10 +88,9 @@ class Application:
         app = web.Application(middlewares=[self._guard], client_max_size=MAX_BODY_BYTES)
         app.on_response_prepare.append(_add_security_headers)
         app.on_shutdown.append(self._close_sockets)
-        for file in STATIC.rglob("*"):
-            if file.suffix in CONTENT_TYPES:
-                path = file.relative_to(STATIC).as_posix().removesuffix("index.html")
-                app.router.add_get(f"/{path}", partial(_asset, file.read_bytes(), CONTENT_TYPES[file.suffix]))
+        for file, data in read_assets().items():
+            path = file.relative_to(STATIC).as_posix().removesuffix("index.html")
+            app.router.add_get(f"/{path}", partial(_asset, data, CONTENT_TYPES[file.suffix]))
         app.router.add_get("/api/session", self._session)
         app.router.add_get("/api/feed", self._cluster_feed)
         app.router.add_get(f"/api/services/{_ID}/logs", self._logs)
@@ -169,6 +168,12 @@ class Application:
         with suppress(TimeoutError):
             async with asyncio.timeout(SHUTDOWN_TIMEOUT):
                 await asyncio.gather(*(item.close(code=WSCloseCode.GOING_AWAY) for item in self._sockets))
+
+
+@cache
+def read_assets() -> Mapping[Path, bytes]:
+    """Return the static files. They are read once, so a process can then give up its access to them."""
+    return {file: file.read_bytes() for file in STATIC.rglob("*") if file.suffix in CONTENT_TYPES}
 
 
 async def _read_body(request: web.Request) -> Json:

@@ -1,7 +1,9 @@
 """What a session can do, what ends it, and what a client gets without one."""
 
 import asyncio
-from contextlib import AsyncExitStack
+import os
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
 
 import aiohttp
 import pytest
@@ -175,3 +177,25 @@ async def test_the_web_server_runs_only_while_the_dashboard_is_on(hosted):
         assert await is_closed(feed)
     while (hosted.rig.socket.parent / "dashboard").exists():
         await asyncio.sleep(0.01)
+
+
+def process_with_argument(argument: Path) -> Path:
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if bytes(argument) in (process / "cmdline").read_bytes().split(b"\0"):
+                return process
+    raise ProcessLookupError(argument)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+async def test_the_web_server_has_no_privilege_and_no_file_but_its_socket(hosted):
+    await hosted.sign_in(await hosted.user())
+    private = hosted.rig.socket.parent / "dashboard/private"
+    process = process_with_argument(private / "api.sock")
+    lines = (line.partition(":") for line in (process / "status").read_text().splitlines())
+    status = {name: value.split() for name, _, value in lines}
+    assert status["Uid"] == status["Gid"] == [str(child.USER_ID)] * 4
+    assert (status["Groups"], int(status["CapPrm"][0], 16)) == ([], 0)
+    assert (private.stat().st_uid, private.stat().st_mode & 0o777) == (0, 0o710)
+    with suppress(PermissionError):  # a container's root may lack CAP_SYS_PTRACE
+        assert os.listdir(process / "root") == os.listdir(process / "cwd") == ["api.sock"]

@@ -1,23 +1,27 @@
 """The web server's process: `python -m ... LISTENING_DESCRIPTOR API_SOCKET`.
 
 It keeps no session and decides no permission. Each line of input has the hashes of the valid credentials.
+It starts as root only to read its code, which may be in a directory that no other user can enter.
 """
 
 import asyncio
+import os
 import socket
 import sys
 from collections import Counter
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from pathlib import Path
 
 import aiohttp
 from aiohttp import web
 
 from swarmpy import __version__
+from swarmpy.features.git.adapter.imports import finish_imports
 from swarmpy.model.user_tokens import SESSION_PATH, bearer_digest
 from swarmpy.pki.rate_limit import Rate, RateLimiter, source_key
 from swarmpy.web import guards
-from swarmpy.web.application import Application
+from swarmpy.web.application import Application, read_assets
 from swarmpy.web.feed import Feed
 from swarmpy.web.upstream import Json, RequestError, Upstream
 
@@ -28,6 +32,8 @@ UNKNOWN_PER_SOURCE, UNKNOWN_IN_TOTAL = Rate(burst=30, per_second=1), Rate(burst=
 MAX_PAGES = 20
 """Open pages for each session. Each holds one of the proxy's connections."""
 MAX_INPUT_LINE = 1 << 24
+USER_ID = 65531
+"""Its user and group ID. With one in use, such as HAProxy's, it could signal or trace those processes."""
 
 
 class SessionAccess:
@@ -103,11 +109,27 @@ def _limit(limiter: RateLimiter, request: web.Request) -> None:
         raise RequestError(429, "too many requests without a valid token or session: try again in a moment")
 
 
-async def serve(listener: socket.socket, api_path: str) -> None:
+def _drop_privileges(api_path: Path) -> Path:
+    """Give up root's rights and every file but the daemon's socket, and return that socket's new path."""
+    if os.geteuid() != 0:
+        return api_path
+    finish_imports()
+    for path, mode in ((api_path, 0o660), (api_path.parent, 0o710)):
+        os.chown(path, 0, USER_ID)
+        path.chmod(mode)
+    os.chroot(api_path.parent)
+    os.chdir("/")
+    os.setgroups([])
+    os.setgid(USER_ID)
+    os.setuid(USER_ID)
+    return Path("/", api_path.name)
+
+
+async def serve(listener: socket.socket, api_path: Path) -> None:
     """Serve until the input ends."""
     lines = asyncio.StreamReader(limit=MAX_INPUT_LINE)
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
-    connector = aiohttp.UnixConnector(api_path, force_close=True, limit=0)
+    connector = aiohttp.UnixConnector(str(api_path), force_close=True, limit=0)
     async with aiohttp.ClientSession("http://swarmpy", connector=connector) as connections:
         access = SessionAccess(connections)
         public = {"sign-in": access.sign_in, "sign-out": access.sign_out}
@@ -118,4 +140,5 @@ async def serve(listener: socket.socket, api_path: str) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(serve(socket.socket(fileno=int(sys.argv[1])), sys.argv[2]))
+    read_assets()
+    asyncio.run(serve(socket.socket(fileno=int(sys.argv[1])), _drop_privileges(Path(sys.argv[2]))))
