@@ -343,7 +343,7 @@ def _disk(seen: Observed) -> Iterator[Finding]:
         if free >= DISK_ADVISED:
             yield Finding("disk", "ok", message)
         else:
-            fix = "Free some space, for example with `docker image prune --all`."
+            fix = "Free some space with `docker image prune`, or in a cluster with `swarmpy system prune`."
             yield Finding("disk", "error" if free < DISK_NEEDED else "warning", message, fix)
 
 
@@ -390,7 +390,10 @@ def _certificate(seen: Observed) -> Iterator[Finding]:
         message = f"not valid before {start:%Y-%m-%d %H:%M} UTC, so this host's clock is behind"
         yield Finding("certificate", "error", message, "Set the clock.")
     elif seen.now > end:
-        fix = "If the clock is right, run `swarmpy leave --force` and join again."
+        fix = (
+            "If the clock is right and another manager works, run `swarmpy leave --force` and join again. "
+            "Never do that on the last manager, which would erase the cluster. A single one renews by itself."
+        )
         yield Finding("certificate", "error", f"expired on {until}", fix)
     elif seen.now > start + RENEWAL_OVERDUE * (end - start):
         fix = "Renewal needs a manager with a quorum: see the other findings and `journalctl -u swarmpy`."

@@ -143,6 +143,7 @@ def test_healthy_host_passes_before_and_after_joining() -> None:
         (replace(manager(), now=datetime(2029, 1, 1, tzinfo=UTC)), "certificate", "error", "clock is behind"),
         (replace(manager(), now=datetime(2030, 3, 28, tzinfo=UTC)), "certificate", "warning", "2030-04-01"),
         (replace(manager(), now=datetime(2030, 5, 1, tzinfo=UTC)), "certificate", "error", "join again"),
+        (replace(manager(), now=datetime(2030, 5, 1, tzinfo=UTC)), "certificate", "error", "last manager"),
     ],
 )
 def test_each_problem_is_found_and_names_its_fix(seen: Observed, check: str, status: str, words: str) -> None:

@@ -35,7 +35,7 @@ def describe_kept(paths: Iterable[str]) -> str:
     """Say what becomes of a service's data at these paths."""
     return (
         f"only its image declares a volume at {', '.join(sorted(paths))}, which is kept through updates and "
-        "drains, but not with more replicas or start-first"
+        "drains, but rules out more replicas and start-first"
     )
 
 

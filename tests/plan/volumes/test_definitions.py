@@ -84,6 +84,7 @@ def test_service_that_has_been_running_on_the_old_device_stays_there_with_a_warn
     cluster.put(Put(replace(record, options=record.options | {"device": "/srv/old"})))
     [warning] = cluster.deploy(stateful(mounts=[NEW_FOLDER], image="app:2"))
     assert "already exists with other driver options (device)" in warning
+    assert "volume rm" not in warning
     assert devices(cluster) == {"/srv/old"}
 
 

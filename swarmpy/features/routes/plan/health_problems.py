@@ -7,7 +7,6 @@ from swarmpy.model.objects import Ejection, RouteFailure, Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import pause
 from swarmpy.plan.lookup import needs
-from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.lookup.task_names import replica_on_node
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem
@@ -96,8 +95,6 @@ def _advice(state: ClusterState, service: Service, failure: RouteFailure) -> str
     if "*" in route:  # the shell would expand it
         route = f'"{route}"'
     command = f"run 'swarmpy service update --route-add {route} {service.name}' to turn the excess away"
-    if stack_of(service) and not is_followed(state, stack_of(service)):
-        command += ", and add that option to the stack's file"
     return f"{command}; then run {restart}; {cure}"
 
 

@@ -47,7 +47,7 @@ def _answer(state: ClusterState, service: Service, route: Route) -> str:
     if route.redirect:
         return f"redirects to {route.redirect}"
     if route.maintenance:
-        return "answers 503 with the maintenance page, until it is added again without that option"
+        return "answers 503 with the maintenance page, until it is given maintenance=false"
     if not (ports := serving_ports(state, service, route)):
         waits = sorted({wait for task in state.tasks_of(service.id) if (wait := reported_wait(task))})
         holds = route.hold_timeout and not service.view.is_scaled_to_zero

@@ -208,7 +208,7 @@ def _conflicts(state: ClusterState, old: Service | None, new: Service) -> Iterat
         yield (
             f"volume {name} already exists with {difference} on node "
             f"{listed(node_name(state, key) for key in node_ids)}, and stays as it is there, while "
-            "other nodes use the new definition: use a new volume name, or remove it with 'swarmpy volume rm'"
+            "other nodes use the new definition: use the definition that it has there, or a new name"
         )
     if not on_nodes:
         for volume in _requested(old):

@@ -85,6 +85,6 @@ def warnings(state: ClusterState, rebuild: Rebuild, changed: Sequence[str]) -> I
         elif outer := next((path for path in bundles if below(target, path)), ""):
             fix = f"Remove the mounts at {target} and {outer}, so that tasks run what the image has"
         yield (
-            f"volume {volume} hides what this build changed in {target} ({files}), because only an empty "
-            f"volume gets an image's files. {fix}"
+            f"volume {volume} hides what this build changed in {target} ({files}), because it got an "
+            f"image's files only when it was empty. {fix}"
         )
