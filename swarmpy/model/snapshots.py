@@ -172,6 +172,12 @@ class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return tuple(filter(None, map(Part.parse, self.values("has"))))
 
     @property
+    def own_parts(self) -> list[Part]:
+        """The entries that a manifest's snapshot stored itself. It repeats the others."""
+        key = "".join(self.values("snapshot"))
+        return [part for part in self.parts if key.startswith(part.snapshot_id)]
+
+    @property
     def scope(self) -> SnapshotScope | None:
         """The scope of a manifest, without its volumes' nodes."""
         reasons = (one for one in get_args(SnapshotReason) if one in self.values("reason"))
@@ -272,7 +278,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     cluster_id: str
     taken_at: int
     started_at: int = 0
-    """The time by which users know it. `taken_at` is when it ended."""
+    """`taken_at` is when it ended. Users know it by `time`."""
     swarmpy_version: str = ""
     cluster: SavedCluster | None = None
     volumes: tuple[SavedVolume, ...] = ()
@@ -288,6 +294,16 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
         """The restic snapshots that it lists."""
         return (*(self.cluster.restic_ids if self.cluster else ()), *(one.restic_id for one in self.volumes))
 
+    @property
+    def own_volumes(self) -> tuple[SavedVolume, ...]:
+        """The entries that this snapshot stored itself. It repeats the others."""
+        return tuple(one for one in self.volumes if one.snapshot_id == self.id)
+
+    @property
+    def time(self) -> int:
+        """The time of its newest data or, without any, of its start."""
+        return max((one.taken_at for one in self.own_volumes), default=self.started_at or self.taken_at)
+
     def without(self, erased: Set[str]) -> Manifest:
         """Return it without the parts that have these short IDs."""
         volumes = tuple(one for one in self.volumes if one.restic_id[:SHORT_ID_LENGTH] not in erased)
@@ -301,7 +317,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     def tags(self) -> tuple[str, ...]:
         """The tags of its own restic snapshot. Retention needs only these, and reads no manifest."""
         uses = (f"uses={key[:SHORT_ID_LENGTH]}" for key in self.restic_ids)
-        sizes = [one.size for one in self.volumes if one.snapshot_id == self.id]
+        sizes = [one.size for one in self.own_volumes]
         summary = "partial" if self.errors else "complete", f"volumes={len(sizes)}", f"size={sum(sizes)}"
         scope = self.scope.tags if self.scope else ()
         if self.scheduled:

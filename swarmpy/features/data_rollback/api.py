@@ -93,7 +93,7 @@ class DataRollbackApi:
         current = releases.latest(state, stack)
         if params.snapshot or params.at is not None:
             at = params.snapshot or (params.at or 0) * SECOND
-            moment = await Finder(self._restic(), state, at, params.span).stack(stack)
+            moment = await Finder(self._restic(), state, at, params.span, restricted_user()).stack(stack)
             target = choice.release_at(state, current, moment, params.to, params.volumes)
             manifests, source, times = [moment.manifest], choice.source_at(stack, moment), moment.notes
             is_of_its_time = params.to is None

@@ -125,9 +125,9 @@ def test_a_deployer_reads_only_what_it_could_export_or_enter(sites):
     web, media = (sites.slots(name)[0] for name in ("shop_web", "shop_media"))
     place = files.locate(sites.state, access, web, "/data/a")
     own = sites.entry("shop_web", "s")
-    assert files.entry_of(sites.state, access, place, manifest("s", own)) == own
+    files.check_readable(sites.state, access, place, own)
     with pytest.raises(PermissionDenied, match="not your stack's"):
-        files.entry_of(sites.state, access, place, manifest("s", replace(own, stack="other")))
+        files.check_readable(sites.state, access, place, replace(own, stack="other"))
     with pytest.raises(PermissionDenied, match="volume blog_db"):
         files.locate(sites.state, access, web, "/blog/a")
     with pytest.raises(PermissionDenied, match="grant exec"):
@@ -137,9 +137,9 @@ def test_a_deployer_reads_only_what_it_could_export_or_enter(sites):
 
     place = files.locate(sites.state, Access(sites.state, None), media, "/media/a")
     present = sites.entry("/srv/media", "s", stack="")
-    assert files.entry_of(sites.state, access, place, manifest("s", present)) == present
+    files.check_readable(sites.state, access, place, present)
     with pytest.raises(PermissionDenied):
-        files.entry_of(sites.state, access, place, manifest("s", replace(present, taken_at=1)))
+        files.check_readable(sites.state, access, place, replace(present, taken_at=1))
 
 
 def test_a_stacks_past_has_no_folder_from_before_it_was_the_user(sites):

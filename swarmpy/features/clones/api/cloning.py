@@ -93,7 +93,8 @@ class Cloning:
         original = blueprint.present(state, self._source)
         if self._has_time:
             at = self._params.snapshot or (self._params.at or 0) * SECOND
-            moment = await Finder(self._restic(), state, at, self._params.span).stack(self._source)
+            finder = Finder(self._restic(), state, at, self._params.span, self._user)
+            moment = await finder.stack(self._source)
             self._data.moment = moment
             self._notes += moment.notes
             if moment.release is not None:

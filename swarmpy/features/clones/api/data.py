@@ -125,7 +125,8 @@ class DataSource:
                 found.append((copy, entry))
             elif not copy.is_scratch:
                 when = short_time(moment.taken_at)
-                raise _missing(copy, f"the snapshot of {when} lacks it: choose another time")
+                advice = moment.advice or "Choose another time"
+                raise _missing(copy, f"the snapshot of {when} lacks it. {advice}")
         return found
 
     async def disks(self, state: ClusterState) -> dict[str, DiskUsage]:

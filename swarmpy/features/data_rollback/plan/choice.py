@@ -12,7 +12,6 @@ from swarmpy.features.stacks.plan.deploy import Step
 from swarmpy.features.stacks.plan.releases import held, rollback, run_once
 from swarmpy.model.commands import RemoveService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.objects import Release, ReleaseSpec, Service, Snapshot, VolumeRestore
 from swarmpy.model.snapshots import Manifest, ResticSnapshot
 from swarmpy.model.specs import service_view
@@ -46,11 +45,13 @@ class Source:
     when: str
     is_replaced: bool = False
     """Whether it is what an earlier rollback has replaced."""
+    advice: str = ""
+    """See `Moment.advice`."""
 
 
 def source_before(state: ClusterState, following: Release, manifests: Sequence[Manifest]) -> Source:
     """Return the data from just before a release. `manifests` are those `preceding` it."""
-    own = (entry for one in manifests for entry in one.volumes if entry.snapshot_id == one.id)
+    own = (entry for one in manifests for entry in one.own_volumes)
     return Source(
         stack=following.stack,
         entries={(entry.name, sources.holder_id(state, entry)): entry for entry in own},
@@ -63,7 +64,11 @@ def source_before(state: ClusterState, following: Release, manifests: Sequence[M
 def source_at(stack: str, moment: Moment) -> Source:
     """Return the data of a moment."""
     return Source(
-        stack=stack, entries=moment.entries, time=moment.taken_at, when=f"of {short_time(moment.taken_at)}"
+        stack=stack,
+        entries=moment.entries,
+        time=moment.taken_at,
+        when=f"of {short_time(moment.taken_at)}",
+        advice=moment.advice,
     )
 
 
@@ -75,7 +80,7 @@ def release_at(
         return rollback.choose_target(state, current, number)
     if moment.release is not None:
         return moment.release
-    words = ("--at", moment.manifest.id[:SHORT_ID_LENGTH], "--to", str(present_number(state, current.stack)))
+    words = ("--at", moment.selector, "--to", str(present_number(state, current.stack)))
     raise FailedPrecondition(
         f"the release of {short_time(moment.taken_at)} has expired, so nothing was changed. If the present "
         f"code can read the data of that time, return the data alone with 'swarmpy stack rollback --data "
@@ -199,9 +204,10 @@ def choose_volumes(state: ClusterState, source: Source, named: Collection[str]) 
     entries = source.entries
     stored = {name for name, _ in entries}
     if unknown := set(named) - stored:
-        raise InvalidArgument(
+        text = (
             f"the snapshot {source.when} has no volume {listed(unknown)}: it has {listed(stored) or 'none'}"
         )
+        raise InvalidArgument(_with_advice(source, text))
     present = coverage.of_stack(state, source.stack)
     if not named and not source.is_replaced:
         _check_whole(state, source, present)
@@ -230,10 +236,15 @@ def choose_volumes(state: ClusterState, source: Source, named: Collection[str]) 
 def _check_whole(state: ClusterState, source: Source, present: Mapping[Key, coverage.Data]) -> None:
     if reason := coverage.obstacle(state, present, source.entries.keys(), source.time):
         names = ", ".join(sorted({name for name, _ in source.entries})) or "none"
-        raise FailedPrecondition(
+        text = (
             f"only a part of the data would go back to {source.when.removeprefix('of ')}: {reason}. Nothing "
             f"was changed. To go on, name the volumes that should go back; the snapshot has {names}"
         )
+        raise FailedPrecondition(_with_advice(source, text))
+
+
+def _with_advice(source: Source, text: str) -> str:
+    return f"{text}. {source.advice}" if source.advice else text
 
 
 def _needs_naming(state: ClusterState, source: Source, key: Key, present: coverage.Data | None) -> str:

@@ -2,30 +2,27 @@
 
 from collections.abc import Sequence
 
-from swarmpy.features.snapshots.api.volume_restores import find_own_manifest, restic_errors
+from swarmpy.features.snapshots.api.volume_restores import find_own_manifest, own_listings, restic_errors
 from swarmpy.features.snapshots.plan import choice
 from swarmpy.features.snapshots.plan.choice import Wanted
 from swarmpy.features.snapshots.plan.owners import OTHERS_DATA, Access
-from swarmpy.features.snapshots.port.restic import Restic, ResticError
-from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
+from swarmpy.features.snapshots.port.restic import Restic
+from swarmpy.features.snapshots.streams.repository import manifests, read_manifest
 from swarmpy.model.commands import RestoreVolumes
 from swarmpy.model.errors import FailedPrecondition, NotFound
 from swarmpy.model.ids import SHORT_ID_LENGTH
-from swarmpy.model.objects import Repository, User
+from swarmpy.model.objects import User
 from swarmpy.model.snapshots import (
     REPLACED,
     Manifest,
     Part,
-    ResticSnapshot,
     SavedVolume,
     erased_ids,
-    host_of,
     stored_name,
 )
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.releases import local_copies
 from swarmpy.plan.volume_lifecycle import sources
-from swarmpy.plan.volumes.saved import repositories
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -49,7 +46,7 @@ class Chooser:
         with restic_errors():
             try:
                 found = await find_own_manifest(
-                    self._restic, self._state, self._cluster_id, at, self._wanted.span
+                    self._restic, self._state, self._cluster_id, at, self._wanted.span, [self._wanted.name]
                 )
             except NotFound:
                 repeating = await self._repeating(at) if isinstance(at, str) else None
@@ -93,21 +90,10 @@ class Chooser:
                 parts = await self._parts(entry)
                 raise choice.refusal(self._state, self._wanted, manifest, entry, parts)
 
-    async def _listings(self) -> list[tuple[Repository, list[ResticSnapshot]]]:
-        """List the repositories that answer. The request's own manifest was looked for in all."""
-        found = []
-        for repository in repositories(self._state):
-            try:
-                listing = await tolerant_listing(self._restic, repository, host_of(self._cluster_id))
-            except ResticError:
-                continue
-            found.append((repository, listing))
-        return found
-
     async def _repeating(self, key: str) -> Manifest | None:
         """Return the last manifest that repeats the volume's entry of a snapshot that has expired."""
         name = stored_name(self._wanted.name)
-        for repository, listing in await self._listings():
+        for repository, listing in await own_listings(self._restic, self._state, self._cluster_id):
             for item in reversed(manifests(listing)):
                 parts = (
                     one for one in item.parts if (one.name, one.snapshot_id) == (name, key[:SHORT_ID_LENGTH])
@@ -120,7 +106,7 @@ class Chooser:
     async def _parts(self, *known: SavedVolume) -> list[Part]:
         """Return the parts that can be restored. Manifests before 0.9.0 tell only of the `known` entries."""
         found = set[Part]()
-        for _, listing in await self._listings():
+        for _, listing in await own_listings(self._restic, self._state, self._cluster_id):
             erased = erased_ids(listing)
             for item in (one for one in manifests(listing) if REPLACED not in one.tags):
                 own = (one.part for one in known if one.snapshot_id in item.values("snapshot"))

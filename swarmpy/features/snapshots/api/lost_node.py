@@ -54,8 +54,8 @@ class NodeRestore:
         self._planned += [(unit.name, command) for command in commands]
         if missing := [one.name for one in unit.volumes if (one.name, one.node_id) not in entries]:
             self._failures.append(
-                f"{unit.name}: the snapshot has no volume {', '.join(missing)}: see 'swarmpy status' for "
-                "what else is left"
+                f"{unit.name}: the snapshot has no volume {', '.join(missing)}: choose another in 'swarmpy "
+                "snapshot ls', or see 'swarmpy status' for what else is left"
             )
         notes = [*moments.notes(entries, newest), *filter(None, map(sources.caveat, entries.values()))]
         if commands:

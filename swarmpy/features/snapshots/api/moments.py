@@ -1,56 +1,104 @@
 """Reads the manifests from which `moments.choose` picks a stack's data."""
 
-from swarmpy.features.snapshots.api.volume_restores import find_own_manifest, restic_errors
-from swarmpy.features.snapshots.plan import moments
+import dataclasses
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.api.volume_restores import find_own_manifest, own_listings, restic_errors
+from swarmpy.features.snapshots.plan import choice, moments
+from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.features.snapshots.port.restic import Restic
+from swarmpy.features.snapshots.streams.repository import manifests
 from swarmpy.model.errors import NotFound
-from swarmpy.model.snapshots import Manifest
+from swarmpy.model.ids import SHORT_ID_LENGTH
+from swarmpy.model.objects import User
+from swarmpy.model.snapshots import REPLACED, Manifest, Part, erased_ids, stored_name
+from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.volumes.saved import short_time
+from swarmpy.plan.releases import history
+from swarmpy.plan.volumes.saved import data_of
 from swarmpy.state.cluster_state import ClusterState
 
 
 class Finder:
     """Serves one request. `at` and `span` are as for `find_manifest`. All methods raise ClusterError.
 
-    It checks no permission: see `Access`.
+    It checks no permission: see `Access`. It advises only snapshots that `user` may restore.
     """
 
-    def __init__(self, restic: Restic, state: ClusterState, at: int | str | None, span: int = 1) -> None:
+    def __init__(
+        self,
+        restic: Restic,
+        state: ClusterState,
+        at: int | str | None,
+        span: int = 1,
+        user: User | None = None,
+    ) -> None:
         self._restic = restic
         self._state = state
         self._at = at
         self._span = span
+        self._access = Access(state, user)
         self._manifests: dict[int | str | None, Manifest] = {}
 
     async def stack(self, stack: str) -> moments.Moment:
         """Return the stack as it was. It has at least one volume."""
-        latest = await self.latest()
-        entries = moments.of_stack(self._state, stack, latest)
+        state = self._state
+        names = {name for name, _ in data_of(state, history.service_names(state, stack))}
+        latest = await self.latest(names)
+        entries = moments.of_stack(state, stack, latest)
         if not entries:
-            raise NotFound(
-                f"the snapshot of {short_time(latest.started_at or latest.taken_at)} has no data of stack "
-                f"{stack}: choose another in 'swarmpy snapshot ls --stack {stack}'"
-            )
-        return moments.choose(self._state, stack, latest, await self.earlier(entries))
+            raise await self.refusal(latest, names, f"data of stack {stack}")
+        moment = moments.choose(state, stack, latest, await self.earlier(entries))
+        if names <= {name for name, _ in moment.entries}:
+            return moment
+        return dataclasses.replace(moment, advice=await self._nearest(moment.manifest, names))
 
-    async def latest(self) -> Manifest:
-        """Return the last manifest up to the time, or the one with the ID."""
-        return await self._read(self._at)
+    async def latest(self, names: Collection[str] = ()) -> Manifest:
+        """Return the last manifest up to the time, for a request for the volumes `names`.
+
+        An ID, or the very second that listings show, gives only what that snapshot stored itself.
+        """
+        at = self._at
+        found = await self._read(at, names)
+        own = found.own_volumes
+        is_exact = isinstance(at, str)
+        if isinstance(at, int) and self._span == 1 and any(one.name in names for one in own):
+            is_exact = any(one.taken_at // SECOND == at // SECOND for one in own)
+        return replace(found, volumes=own) if is_exact else found
 
     async def earlier(self, entries: moments.Entries) -> Manifest | None:
-        """Return the manifest that may have these volumes as of one instant. An ID leaves no choice."""
-        key = "" if isinstance(self._at, str) else moments.earlier_snapshot(entries)
+        """Return the manifest that may have these volumes as of one instant."""
+        key = moments.earlier_snapshot(entries)
         try:
             return await self._read(key) if key else None
         except NotFound:  # it has expired
             return None
 
-    async def _read(self, at: int | str | None) -> Manifest:
+    async def refusal(self, manifest: Manifest, names: Collection[str], subject: str) -> NotFound:
+        """Return the error for a manifest that lacks the volumes `names`, which `subject` describes."""
+        advice = await self._nearest(manifest, names)
+        return NotFound(f"snapshot {manifest.id[:SHORT_ID_LENGTH]} has no {subject}. {advice}")
+
+    async def _nearest(self, manifest: Manifest, names: Collection[str]) -> str:
+        wanted = set(map(stored_name, names))
+        found: list[list[Part]] = []
+        for _, listing in await own_listings(self._restic, self._state, manifest.cluster_id):
+            erased = erased_ids(listing)
+            for item in manifests(listing):
+                if REPLACED not in item.tags and manifest.id not in item.values("snapshot"):
+                    parts = (
+                        one for one in item.own_parts if one.name in wanted and one.restic_id not in erased
+                    )
+                    found.append(list(filter(self._access.allows_part, parts)))
+        return choice.nearest_ids(found, manifest.time)
+
+    async def _read(self, at: int | str | None, names: Collection[str] = ()) -> Manifest:
         if at not in self._manifests:
             cluster_id = require_cluster(self._state).id
             with restic_errors():
-                found = await find_own_manifest(self._restic, self._state, cluster_id, at, self._span)
+                found = await find_own_manifest(self._restic, self._state, cluster_id, at, self._span, names)
             if found.cluster_id != cluster_id:
                 raise NotFound(f"snapshot {at} is of another cluster: see 'swarmpy snapshot ls'")
             self._manifests[at] = found

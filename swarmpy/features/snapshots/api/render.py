@@ -1,15 +1,16 @@
 """The JSON of snapshots, of their settings, and of a volume's protection. None of it has credentials."""
 
-from collections.abc import Sequence, Set
+from collections.abc import Iterable, Sequence, Set
 
 from msgspec.structs import replace
 
 from swarmpy.api.render import Json, timestamp
 from swarmpy.features.snapshots.plan import retention, schedule, status, ways_back
 from swarmpy.features.snapshots.plan.owners import Access
+from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings
 from swarmpy.model.restic import DEFAULT_VERIFY_WEEKS
-from swarmpy.model.snapshots import MANIFEST, SCHEDULED, ResticSnapshot, erased_ids
+from swarmpy.model.snapshots import MANIFEST, SCHEDULED, Part, ResticSnapshot, erased_ids
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.access.snapshots import HIDDEN_CAUSE
 from swarmpy.plan.volumes.saved import Key, volume_entries
@@ -44,6 +45,7 @@ def settings(now: int, state: ClusterState, item: SnapshotSettings) -> Json:
 
 def snapshot(item: Snapshot) -> Json:
     """Render a snapshot or a verification. One whose copies wait on their nodes has not failed yet."""
+    own = (one.taken_at for one in item.volumes if one.local or one.snapshot_id == item.id[:SHORT_ID_LENGTH])
     return {
         "id": item.id,
         "type": "verification" if item.verify else "snapshot",
@@ -51,6 +53,7 @@ def snapshot(item: Snapshot) -> Json:
         "scope": item.scope and _scope(item.scope),
         "state": "local" if item.state == "failed" and item.local_keys else item.state,
         "started_at": _time(item.started_at or item.requested_at),
+        "taken_at": _time(max(own, default=item.started_at or item.requested_at)),
         "ended_at": _time(item.ended_at),
         "progress": item.progress,
         "errors": item.errors,
@@ -112,14 +115,21 @@ def listing(
     for key in items.keys() & stored.keys():
         if access.user is not None and not stored[key].parts:  # before 0.9.0, only totals were recorded
             items[key] |= {"stored": None, "size": None}
+        items[key] |= _taken_at(filter(access.allows_part, stored[key].own_parts))
     if not stack:
         return list(items.values())
     ways = ways_back.StackWays(state, stack, access, erased_ids(found or ()) | gone)
     commands = ways.of(ordered, stored)
     for key in (key for key in items.keys() & stored.keys() if stored[key].parts):
-        sizes = [part.size for part in ways.parts(key, stored[key])]
-        items[key] |= {"stored": len(sizes), "size": sum(sizes)}
+        parts = list(ways.parts(key, stored[key]))
+        items[key] |= {"stored": len(parts), "size": sum(part.size for part in parts)} | _taken_at(parts)
     return [item | {"commands": commands[key]} for key, item in items.items() if key in commands]
+
+
+def _taken_at(parts: Iterable[Part]) -> Json:
+    """A snapshot is shown with the time of its data, as in the commands that restore it."""
+    times = [part.taken_at for part in parts]
+    return {"taken_at": timestamp(max(times))} if times else {}
 
 
 def _from_tags(key: str, manifest: ResticSnapshot) -> Snapshot:
@@ -141,7 +151,7 @@ def _from_tags(key: str, manifest: ResticSnapshot) -> Snapshot:
 def _own_part(access: Access, run: Snapshot, manifest: ResticSnapshot | None) -> Snapshot | None:
     """Return what a deployer sees of a run, or None if it concerns only others. Errors may name others."""
     assert access.user is not None
-    stored = [one for one in manifest.parts if run.id.startswith(one.snapshot_id)] if manifest else []
+    stored = manifest.own_parts if manifest else []
     own = list(filter(access.allows_part, stored))
     scope = run.scope
 

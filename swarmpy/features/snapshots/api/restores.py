@@ -157,7 +157,7 @@ class RestoresApi:
             await chooser.check_exact(manifest, commands)
             if body.strict_flag(request, "no-snapshot"):
                 commands = list(map(_without_snapshot, commands))
-            taken = short_time((entry.snapshot_id == manifest.id and manifest.started_at) or entry.taken_at)
+            taken = short_time(entry.taken_at)
             await output.emit(
                 {"message": f"Chose snapshot {entry.snapshot_id[:SHORT_ID_LENGTH]} of {taken} (UTC)"}
             )
@@ -200,8 +200,13 @@ class RestoresApi:
             state = await self._context.unfiltered_control().read_state()
             access = Access(state, restricted_user())
             place = files.locate(state, access, task, path)
-            manifest = await Finder(self._restic(), state, _time(request), _span(request)).latest()
-            entry = files.entry_of(state, access, place, manifest)
+            finder = Finder(self._restic(), state, _time(request), _span(request), access.user)
+            name = place.volume.name
+            manifest = await finder.latest([name])
+            entry = sources.entry_for(state, manifest, place.volume)
+            if entry is None:
+                raise await finder.refusal(manifest, [name], f"volume {name}")
+            files.check_readable(state, access, place, entry)
             await audit(request, service=task.service_name, path=path, snapshot=entry.snapshot_id)
             await send_path(self._restic(), state, entry, place, output)
         return output.response
@@ -241,7 +246,7 @@ class RestoresApi:
                 )
                 if manifest.cluster is None:
                     raise FailedPrecondition(
-                        f"the snapshot of {short_time(manifest.taken_at)} has no cluster state: choose "
+                        f"the snapshot of {short_time(manifest.time)} has no cluster state: choose "
                         "another with --at"
                     )
                 opened = await load_state(self._restic(), repository, manifest.cluster)

@@ -1,10 +1,11 @@
 """Finds a snapshot's manifest, and follows a requested restore in the cluster state."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 
 from swarmpy.api.volumes.moves import POLL_INTERVAL, Emit
 from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
+from swarmpy.features.snapshots.plan.choice import shown_at
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, Restic, ResticError
 from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
 from swarmpy.model.commands import RestoreVolumes
@@ -34,11 +35,19 @@ def restic_errors() -> Iterator[None]:
 
 
 async def find_manifest(
-    restic: Restic, repository: Repository, cluster_id: str, at: int | str | None, span: int = 1
+    restic: Restic,
+    repository: Repository,
+    cluster_id: str,
+    at: int | str | None,
+    span: int = 1,
+    names: Collection[str] = (),
 ) -> Manifest:
     """Return the latest snapshot of a cluster, or of the only one, that had ended by the time `at` (ns).
     A later one counts too if it began, read a volume or ended in the `span` seconds up to `at`, because
-    commands show those times. A text is the start of a snapshot's ID, which alone finds one of replaced data.
+    commands show those times. A text is the start of a snapshot's ID.
+
+    A snapshot that has one of the volumes `names`, and that listings show with the second `at`, comes first.
+    Only that or its ID finds one of replaced data.
 
     Raises ClusterError or ResticError.
     """
@@ -52,6 +61,9 @@ async def find_manifest(
         listing = await restic.snapshots(repository)
     except IncompleteListingError as error:
         return await read_manifest(restic, repository, _named_manifest(error, cluster_id, at).id)
+    candidates = (one for one in manifests(listing) if one.host == host_of(cluster_id))
+    if at is not None and span == 1 and (exact := shown_at(candidates, at, names)):
+        return (await read_manifest(restic, repository, exact.id)).without(erased_ids(listing))
     stored = [item for item in manifests(listing) if REPLACED not in item.tags]
     latest = {item.host.removeprefix(host_of("")): item.time for item in stored}
     clusters = ", ".join(f"{key} (latest {short_time(time)})" for key, time in latest.items())
@@ -64,7 +76,7 @@ async def find_manifest(
         )
     for item in reversed([one for one in own if at is None or _started_at(one) <= at]):
         manifest = await read_manifest(restic, repository, item.id)
-        read_at = (one.taken_at for one in manifest.volumes if one.snapshot_id == manifest.id)
+        read_at = (one.taken_at for one in manifest.own_volumes)
         shown = (_started_at(item), item.time, *read_at)
         if at is None or item.time <= at or any(0 <= at // SECOND - time // SECOND < span for time in shown):
             return manifest.without(erased_ids(listing))
@@ -90,14 +102,19 @@ async def wait_until_stored(control: ControlPlane, key: str, emit: Emit) -> Clus
 
 
 async def find_own_manifest(
-    restic: Restic, state: ClusterState, cluster_id: str, at: int | str | None, span: int
+    restic: Restic,
+    state: ClusterState,
+    cluster_id: str,
+    at: int | str | None,
+    span: int,
+    names: Collection[str] = (),
 ) -> Manifest:
     """As `find_manifest`, in the repository in use and in the built-in one that it has replaced."""
     found = []
     errors: list[Exception] = []
     for repository in repositories(state):
         try:
-            found.append(await find_manifest(restic, repository, cluster_id, at, span))
+            found.append(await find_manifest(restic, repository, cluster_id, at, span, names))
         except (NotFound, InvalidArgument) as error:
             errors.append(error)
         except ResticError:
@@ -106,6 +123,20 @@ async def find_own_manifest(
     if not found:
         raise errors[-1] if errors else FailedPrecondition(NOT_CONFIGURED)
     return max(found, key=lambda manifest: manifest.taken_at)
+
+
+async def own_listings(
+    restic: Restic, state: ClusterState, cluster_id: str
+) -> list[tuple[Repository, list[ResticSnapshot]]]:
+    """List the repositories that answer, for advice. `find_own_manifest` has looked in all."""
+    found = []
+    for repository in repositories(state):
+        try:
+            listing = await tolerant_listing(restic, repository, host_of(cluster_id))
+        except ResticError:
+            continue
+        found.append((repository, listing))
+    return found
 
 
 def _named_manifest(error: IncompleteListingError, cluster_id: str, at: int | None) -> ResticSnapshot:

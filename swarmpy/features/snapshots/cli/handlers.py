@@ -157,7 +157,7 @@ def _row(item: dict[str, Any], *, full: bool) -> dict[str, str]:
     is_counted = item["restic_id"] and item["stored"] is not None
     row = {
         "ID": item["id"] if full else short_id(item["id"]),
-        "Time": item["started_at"][:19] + "Z",
+        "Time": item.get("taken_at", item["started_at"])[:19] + "Z",
         "Type": _describe(item["scope"]) if item.get("scope") else item["type"],
         "Status": item["state"],
         "Volumes": str(item["stored"]) if is_counted else "",

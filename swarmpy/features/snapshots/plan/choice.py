@@ -3,12 +3,12 @@
 A manifest repeats the entries of earlier snapshots, so being in it does not mean that its snapshot stored it.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.ids import SHORT_ID_LENGTH
-from swarmpy.model.snapshots import Manifest, Part, SavedVolume, stored_name
+from swarmpy.model.snapshots import Manifest, Part, ResticSnapshot, SavedVolume, stored_name
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import DAY
@@ -54,7 +54,44 @@ def is_inexact(wanted: Wanted, manifest: Manifest, entry: SavedVolume) -> bool:
     if wanted.at is None or entry.snapshot_id == manifest.id or not manifest.errors:
         return False
     was_due = manifest.scope is None or (entry.name, entry.node_id) in manifest.scope.volumes
-    return was_due and 0 <= wanted.at // SECOND - manifest.started_at // SECOND < wanted.span
+    ages = (wanted.at // SECOND - time // SECOND for time in (manifest.started_at, manifest.time))
+    return was_due and any(0 <= age < wanted.span for age in ages)
+
+
+def shown_at(manifests: Iterable[ResticSnapshot], at: int, names: Collection[str]) -> ResticSnapshot | None:
+    """Return the snapshot that stored one of the volumes `names`, and has data of the second `at`.
+
+    Of several, that is the last one with the most of these volumes from that second.
+    """
+    wanted = set(map(stored_name, names))
+    found, most = None, 0
+    for item in manifests:
+        parts = item.own_parts
+        read = {part.name for part in parts if part.taken_at // SECOND == at // SECOND}
+        if read and any(part.name in wanted for part in parts) and len(read & wanted) >= most:
+            found, most = item, len(read & wanted)
+    return found
+
+
+def nearest_ids(manifests: Iterable[Sequence[Part]], time: int) -> str:
+    """Offer the last snapshot before `time` and the first after it, among those with the most parts."""
+    stored = [parts for parts in manifests if parts]
+    most = max(map(len, stored), default=0)
+    newest = (max(parts, key=lambda one: one.taken_at) for parts in stored if len(parts) == most)
+    found = _around(newest, time)
+    return _offer(f"as of {short_time(one.taken_at)}, --at {one.snapshot_id}" for one in found)
+
+
+def _around(parts: Iterable[Part], time: int) -> list[Part]:
+    ordered = sorted(parts, key=lambda one: one.taken_at)
+    earlier = [one for one in ordered if one.taken_at <= time]
+    return [*earlier[-1:], *ordered[len(earlier) :][:1]]
+
+
+def _offer(offers: Iterable[str]) -> str:
+    if text := "; ".join(offers):
+        return f"The nearest snapshots that have it: {text}"
+    return "Choose another in 'swarmpy snapshot ls'"
 
 
 def refusal(
@@ -80,13 +117,8 @@ def refusal(
 
 def nearest(state: ClusterState, wanted: Wanted, manifest: Manifest, parts: Sequence[Part]) -> str:
     """Offer the last of the parts before a snapshot, and the first after it."""
-    ordered = sorted(parts, key=lambda one: one.taken_at)
-    earlier = [one for one in ordered if one.taken_at <= manifest.started_at]
-    found = [*earlier[-1:], *ordered[len(earlier) :][:1]]
-    if not found:
-        return "Choose another in 'swarmpy snapshot ls'"
-    offers = (f"as of {short_time(one.taken_at)}, '{wanted.command(state, one)}'" for one in found)
-    return f"The nearest snapshots that have it: {'; '.join(offers)}"
+    found = _around(parts, manifest.started_at)
+    return _offer(f"as of {short_time(one.taken_at)}, '{wanted.command(state, one)}'" for one in found)
 
 
 def may_be_recreated(state: ClusterState, wanted: Wanted, entry: SavedVolume) -> bool:

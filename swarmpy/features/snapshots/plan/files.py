@@ -5,17 +5,15 @@ from dataclasses import dataclass
 from pathlib import PurePosixPath
 
 from swarmpy.features.snapshots.plan.owners import OTHERS_DATA, Access
-from swarmpy.model.errors import InvalidArgument, NotFound, PermissionDenied, Unavailable
+from swarmpy.model.errors import InvalidArgument, PermissionDenied, Unavailable
 from swarmpy.model.objects import Task, Volume
-from swarmpy.model.snapshots import DATA_DIRECTORY, Manifest, SavedVolume, is_path
+from swarmpy.model.snapshots import DATA_DIRECTORY, SavedVolume, is_path
 from swarmpy.plan.access.commands import check_volume
 from swarmpy.plan.access.roles import EXEC, actions_of
 from swarmpy.plan.access.specs import check_task_access
 from swarmpy.plan.lookup import task_targets
-from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.data import classify
 from swarmpy.plan.volumes.mounts import new_volume, record_of
-from swarmpy.plan.volumes.saved import short_time
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -72,20 +70,14 @@ def _absolute(path: str) -> PurePosixPath:
     return PurePosixPath(posixpath.normpath(f"/{path.lstrip('/')}"))
 
 
-def entry_of(state: ClusterState, access: Access, place: Place, manifest: Manifest) -> SavedVolume:
-    """Return the manifest's entry of the place's volume. Raises ClusterError."""
+def check_readable(state: ClusterState, access: Access, place: Place, entry: SavedVolume) -> None:
+    """Raise PermissionDenied unless the user may read this entry of the place's volume."""
     name = place.volume.name
-    entry = sources.entry_for(state, manifest, place.volume)
-    if entry is None:
-        raise NotFound(
-            f"the snapshot of {short_time(manifest.started_at or manifest.taken_at)} has no volume {name}: "
-            "choose another in 'swarmpy snapshot ls'"
-        )
     if access.user is None or access.allows_entry(entry):
-        return entry
+        return
     # Another stack may have used the folder earlier.
     service = state.services.get(place.task.source_id)
     was_user = any(user.service == place.task.service_name for user in entry.users)
     if is_path(name) and was_user and service is not None and service.created_at <= entry.taken_at:
-        return entry
+        return
     raise PermissionDenied(f"volume {name} was not your stack's at that time. {OTHERS_DATA}")

@@ -9,8 +9,10 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.objects import Release
 from swarmpy.model.snapshots import Manifest, SavedVolume, is_path
+from swarmpy.model.specs import SECOND
 from swarmpy.plan.problem_types import DAY, HOUR
 from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle import sources
@@ -37,11 +39,20 @@ class Moment:
     """What the user must know of the entries' times."""
     release: Release | None
     """None if it has expired."""
+    advice: str = ""
+    """If it lacks some of the stack's volumes, a sentence with the nearest snapshots that have them."""
 
     @property
     def taken_at(self) -> int:
         """The time of its newest data (wall-clock ns)."""
         return max((entry.taken_at for entry in self.entries.values()), default=0)
+
+    @property
+    def selector(self) -> str:
+        """The value of `--at` that gives this moment again."""
+        if self.manifest.own_volumes == self.manifest.volumes:
+            return self.manifest.id[:SHORT_ID_LENGTH]
+        return short_time(self.manifest.taken_at + SECOND)
 
 
 def choose(state: ClusterState, stack: str, latest: Manifest, earlier: Manifest | None) -> Moment:

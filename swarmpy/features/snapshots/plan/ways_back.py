@@ -35,6 +35,11 @@ def to_last_good(state: ClusterState, entries: Mapping[Key, VolumeSnapshot], key
     return _command(state, (entry.name, entry.node_id), entry.snapshot_id, key[1])
 
 
+def _lists_volumes(manifest: ResticSnapshot) -> bool:
+    """Return whether a manifest's tags tell which volumes it stored. Before 0.9.0, they only counted them."""
+    return bool(manifest.parts) or "0" in manifest.values("volumes")
+
+
 class StackWays:
     """The commands for the snapshots of one stack. `erased` has the short IDs of erased restic snapshots."""
 
@@ -50,7 +55,10 @@ class StackWays:
         self._names = {stored_name(name): name for name, _ in self._keys}
 
     def of(self, runs: Iterable[Snapshot], manifests: Mapping[str, ResticSnapshot]) -> dict[str, list[str]]:
-        """Return by ID the runs that concern the stack's data, each with the commands that return to it."""
+        """Return by ID the runs that concern the stack's data, each with the commands that return to it.
+
+        One without any of that data is left out, unless it has no manifest, so that its state says why.
+        """
         own = (one for one in self._state.services if one.name in self._services)
         first = min((service.created_at for service in own), default=0)
         found = {}
@@ -63,7 +71,7 @@ class StackWays:
             rollback = self._rollback(run, {self._present(key) for key in stored}, due)
             if rollback and not self._is_superseded(run, attempts):
                 found[run.id] = [rollback]
-            elif stored or due:
+            elif stored or (due and not (manifest and _lists_volumes(manifest))):
                 allowed = (key for key, is_allowed in stored.items() if is_allowed)
                 found[run.id] = [_command(self._state, key, run.id, self._present(key)[1]) for key in allowed]
         return found
@@ -88,7 +96,7 @@ class StackWays:
         """Yield the stack's volumes that the run itself stored, on their nodes of that time, each with
         whether the user may restore it.
         """
-        if not manifest.parts:  # before 0.9.0
+        if not _lists_volumes(manifest):
             if "complete" in manifest.tags and self._erased.isdisjoint(manifest.values("uses")):
                 yield from ((key, self._access.allows_unrecorded(key[0], run.started_at)) for key in due)
             return

@@ -132,7 +132,7 @@ const extent = ({ state }) => (state === "partial" ? "A part of the data" : "All
 
 const snapshotRow = ({ scope, ...snapshot }, actions) => ({
   id: snapshot.id,
-  at: snapshot.started_at,
+  at: snapshot.taken_at ?? snapshot.started_at,
   name: ["Snapshot ", muted(mono(snapshot.id.slice(0, 12)))],
   state: status(snapshot),
   about: [

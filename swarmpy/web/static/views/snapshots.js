@@ -43,19 +43,20 @@ const TONES = {
 export const status = ({ state }) =>
   badge({ tone: TONES[state] ?? "idle", label: state === "ok" ? "OK" : capitalize(state) });
 const resticId = (item) => (item.restic_id ? mono(item.restic_id.slice(0, 8)) : none());
+const timeOf = (item) => item.taken_at ?? item.started_at;
 const duration = (nanoseconds) =>
   nanoseconds % MINUTE ? `${number(nanoseconds / 1e9)} s` : `${number(nanoseconds / MINUTE)} min`;
 
 const SNAPSHOT_COLUMNS = [
   {
-    title: "Started",
+    title: "Time",
     cell: (item) => [
-      h("strong", fullTime(item.started_at)),
+      h("strong", fullTime(timeOf(item))),
       !item.ended_at && item.progress && h("div.muted.breakable", capitalize(item.progress)),
       item.errors.map(errorLine),
       errorLine(item.retention_error && `Expired snapshots were not removed: ${item.retention_error}`),
     ],
-    sort: (item) => item.started_at ?? "",
+    sort: (item) => timeOf(item) ?? "",
   },
   { title: "Status", cell: status, sort: (item) => item.state },
   { title: "Type", cell: (item) => muted(capitalize(item.type)), sort: (item) => item.type },
@@ -131,7 +132,7 @@ export function snapshotsView({ signal }) {
     volumeListing.query = snapshotListing.query; // one filter for both tables
     const history = snapshotListing.table(snapshots.toReversed(), {
       columns: SNAPSHOT_COLUMNS,
-      text: (item) => [item.id, item.started_at, item.type, item.state, item.errors],
+      text: (item) => [item.id, timeOf(item), item.type, item.state, item.errors],
       whenEmpty: error
         ? empty("alert", "No snapshots could be listed")
         : empty("snapshots", "No snapshots yet", "Take one with ", h("code", "swarmpy snapshot create"), "."),

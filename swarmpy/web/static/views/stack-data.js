@@ -75,7 +75,7 @@ export function downloadFile(stack, snapshot) {
     title: "Download a file",
     verb: "Download",
     body: () => [
-      h("p", "As it was at ", fullTime(snapshot.started_at), ". A folder comes as a tar archive."),
+      h("p", "As it was at ", fullTime(snapshot.taken_at ?? snapshot.started_at), ". A folder comes as a tar archive."),
       h(
         "label.field.wide",
         "Service",
