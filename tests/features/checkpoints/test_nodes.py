@@ -12,6 +12,7 @@ from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.volumes import checkpoints
+from tests.features.clones.scripted import SHOP, run
 from tests.features.data_rollback.shop import Shop
 
 
@@ -115,3 +116,22 @@ def test_a_later_snapshot_overwrites_the_copy_only_once_it_is_stored(shop, is_br
         await asyncio.sleep(15)
 
     shop.after_a_new_image(scenario, is_broken=is_broken)
+
+
+def test_without_a_job_a_service_goes_back_to_the_same_instant_as_its_database():
+    def file(version):
+        services = {name: SHOP["services"][name] for name in ("db", "web")}
+        services["web"] = services["web"] | {"image": f"app:{version}", "depends_on": ["db"]}
+        return SHOP | {"services": services}
+
+    async def script(cluster):
+        await cluster.deploy("shop", file(1))
+        cluster.write(b"early")
+        for machine in cluster.sim.machines.values():  # the old version's last request
+            machine.dockerd.on_signal = lambda _: cluster.write(b"late")
+        await cluster.deploy("shop", file(2))
+        assert checkpoints.of_service(cluster.state, "shop_web").stored
+        await cluster.cli("stack rollback -q --data shop")
+        assert cluster.content("shop") == {"data": b"early", "uploads": b"early"}
+
+    run(script)

@@ -15,6 +15,7 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.objects import Checkpoint, Release, Snapshot, SnapshotScope, VolumeRestore, VolumeSnapshot
 from swarmpy.model.streams.checkpoints import Step
 from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.lookup import needs
 from swarmpy.plan.releases import data, history, local_copies
 from swarmpy.plan.volumes.saved import Key, data_of
 from swarmpy.state.changes import Change, Put
@@ -92,11 +93,14 @@ def _earlier_runs(state: ClusterState, checkpoint: Checkpoint, release: Release)
 def _has_related_data(state: ClusterState, checkpoint: Checkpoint, release: Release) -> bool:
     """Return whether other data must return to the same instant as the checkpoint's volumes.
 
-    That holds for the service's other data. After a job, which may have taken long, it holds for the stack's.
+    That holds for the service's other data, and for that of the stack's services that it uses, such as its
+    database. After a job, which may have taken long, it holds for all of the stack's.
     """
-    services = {checkpoint.service}
-    if data.jobs_run(state, release):
-        services |= history.service_names(state, release.stack)
+    services = history.service_names(state, release.stack)
+    if not data.jobs_run(state, release):
+        service = state.service_named(checkpoint.service)
+        services &= {one.name for one in needs.needed(state, service)} if service else set()
+    services.add(checkpoint.service)
     return not data_of(state, services).keys() <= _keys(checkpoint)
 
 
