@@ -15,6 +15,7 @@ from swarmpy.model.streams.bind_sources import Source
 from swarmpy.model.streams.disks import DiskUsage
 from swarmpy.plan.releases import history
 from swarmpy.sim.fakes.containers import BEHAVIOURS, Behaviour
+from swarmpy.sim.fakes.volumes import SimVolumes
 from swarmpy.sim.workloads.owner import DEPLOYER
 from tests.features.clones.scripted import SHOP, run, shop
 from tests.features.data_rollback.shop import slow_commits
@@ -206,6 +207,25 @@ def test_what_cannot_be_cloned_is_named_and_nothing_is_made(file, named):
         await cluster.deploy("shop", file)
         assert re.search(named, await cluster.cli(CLONE, code=1))
         assert_nothing_is_left(cluster)
+
+    run(script)
+
+
+def test_a_clone_needs_the_room_that_its_source_has_preallocated(monkeypatch):
+    async def disks(_self, state):
+        usage = DiskUsage(owner="engine", path="/", used_bytes=0, free_bytes=100 << 20)
+        return {node.id: usage for node in state.nodes}
+
+    async def size(_self, _volume):
+        return 126 << 20
+
+    monkeypatch.setattr(DataSource, "disks", disks)
+
+    async def script(cluster):
+        await cluster.deploy("shop")
+        cluster.write(b"one")
+        monkeypatch.setattr(SimVolumes, "size", size)
+        assert "has 95 MiB to spare, of 126 MiB" in await cluster.cli(CLONE, code=1)
 
     run(script)
 

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
+from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.moves import Emit
 from swarmpy.features.clones.plan.copies import Copy, has_files
 from swarmpy.features.clones.plan.placement import Wanted
@@ -57,7 +58,7 @@ class DataSource:
         self.notes += filter(None, (caveat(entry) for _, entry in found))
         return [
             (
-                copy,
+                replace(copy, space=await self._space(state, entry)),
                 VolumeRestore(
                     id=key,
                     snapshot=entry.restic_id,
@@ -69,6 +70,14 @@ class DataSource:
             )
             for copy, entry in found
         ]
+
+    async def _space(self, state: ClusterState, entry: SavedVolume | VolumeSnapshot) -> int:
+        """Return `Copy.space`. The volume's present size says nothing about an earlier time."""
+        node = state.nodes.get(entry.node_id)
+        if self.moment is not None or node is None or is_path(entry.name):
+            return 0
+        listing = await catalog.list_nodes(self._control, [node], entry.name, sizes=True)
+        return sum(one.volume.size or 0 for one in listing.copies)
 
     async def _is_empty(self, state: ClusterState, copy: Copy) -> bool:
         """Ask the node about a bind source. Raises FailedPrecondition if it is no folder."""

@@ -46,6 +46,10 @@ class Copy:
     """Whether its name may be another on any other node."""
     kept_for: ImageVolume | None = None
     """Set if only an image declares it."""
+    space: int = 0
+    """The bytes that the source takes on its disk, if known. A snapshot has holes for its preallocated space,
+    which the clone's database fills as it runs.
+    """
 
     def choose(self, candidates: Mapping[Key, Iterable[VolumeUser]]) -> Key | None:
         """Return the one with its data, given the users of volumes by their name and node."""

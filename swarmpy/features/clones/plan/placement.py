@@ -77,7 +77,7 @@ def place(
         new = [by_name[name] for name in names if state.service_named(name) is None]
         if not new and not group.volumes:
             continue
-        size = sum(restore.total for _, restore in group.volumes)
+        size = sum(max(restore.total, copy.space) for copy, restore in group.volumes)
         reasons = []
         for room in _candidates(state, group, rooms):
             if not (reason := room.take(new, size)):
