@@ -207,3 +207,21 @@ def test_own_stack_comes_first_on_a_shared_network(name: str, addresses: tuple[s
     own = replace(BACK, name="shop_default", services=(entry("shop_api", "10.0.2.10", "api", "backend"),))
     resolver = Resolver({"front": common, "back": own}, {})
     assert resolver.answer(DnsQuery("front", "10.0.1.3", name, "A")).addresses == addresses
+
+
+@pytest.mark.parametrize("network", ["front", "back"], ids=["shared network", "own network"])
+def test_another_stack_cannot_take_over_a_hostname(network: str) -> None:
+    """An imported volume can give a task any hostname of the Engine's form, past admission."""
+    name = "0123456789ab"
+    services = tuple(
+        ServiceEntry(id=key, name=key, stack=key[:4]) for key in ("shop_web", "shop_mq", "blog_mq")
+    )
+    client = endpoint("t1", 1, "10.0.1.3", "shop_web")
+    own = endpoint("t2", 2, "10.0.9.2", "shop_mq", hostname=name)
+    members = {"front": [client, endpoint("t3", 3, "10.0.1.66", "blog_mq", hostname=name)], "back": [client]}
+    members[network].append(own)
+    tables = {
+        "front": replace(FRONT, name="common", endpoints=tuple(members["front"]), services=services),
+        "back": replace(BACK, name="shop_default", endpoints=tuple(members["back"]), services=services),
+    }
+    assert Resolver(tables, {}).answer(DnsQuery("front", "10.0.1.3", name, "A")).addresses == ("10.0.9.2",)

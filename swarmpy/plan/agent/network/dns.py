@@ -7,7 +7,8 @@ As in Docker:
 - A container name or hostname resolves to the container.
 - `NAME.NETWORK` resolves NAME in that network.
 
-A service of the client's own stack comes before any other with that name.
+A service of the client's own stack comes before any other with that name. So does its container before
+other containers, because admission does not see a hostname that comes with an imported volume.
 
 The ingress network joins unrelated stacks, so it has no names. Unless it is isolated, it still has those
 without a dot, which cannot pass for a domain.
@@ -17,7 +18,7 @@ unless all of the client's networks are internal, or it is isolated.
 """
 
 from collections.abc import Iterable, Mapping
-from functools import cached_property
+from functools import cached_property, partial
 from ipaddress import ip_address
 
 from swarmpy.model.messages import AssignedTask
@@ -117,10 +118,12 @@ class _Zone:
             return self._serving_addresses(entries)
         return [address for entry in entries for address in entry.vips or self._serving_addresses([entry])]
 
-    def find_container(self, name: str) -> list[str] | None:
-        """Return the addresses for a container name, or None."""
-        containers = self._containers.get(name)
-        if containers is None or name.startswith("tasks."):
+    def find_container(self, name: str, stack: str = "") -> list[str] | None:
+        """Return the addresses for a container name, or None. With `stack`, only its containers count."""
+        containers = self._containers.get(name, [])
+        if stack:
+            containers = [one for one in containers if self.stacks.get(one.service_id) == stack]
+        if not containers or name.startswith("tasks."):
             return None
         # Prefer a slot's serving task: during an update, the other may have no container.
         serving_slots = {
@@ -194,7 +197,7 @@ class Resolver:
         stack = origin.stacks.get(client.service_id, "") if client is not None else ""
         found = _search_stack(zones, query.name, stack)
         if found is None:
-            found = _search(zones, query.name)
+            found = _search(zones, query.name, stack)
         if found is None:
             return self._answer_unknown(zones, client)
         want_ipv6 = {"A": False, "AAAA": True}.get(query.kind)
@@ -233,15 +236,16 @@ def _search_stack(zones: list[_Zone], name: str, stack: str) -> list[str] | None
     return next((found for found in answers if found is not None), None)
 
 
-def _search(zones: list[_Zone], name: str) -> list[str] | None:
+def _search(zones: list[_Zone], name: str, stack: str) -> list[str] | None:
     """Return the addresses from the first network that has `name`, then try it as `NAME.NETWORK`.
 
     Services on any network take precedence over containers, whose names are chosen by the user who runs them.
     The ingress network is searched last.
     """
     zones = [zone for zone in zones if not zone.table.ingress or not (zone.table.isolated or "." in name)]
+    find_own = partial(_Zone.find_container, stack=stack)
     for ingress in (False, True):
-        for find in (_Zone.find_service, _Zone.find_container):
+        for find in (_Zone.find_service, find_own, _Zone.find_container):
             for zone in zones:
                 found = find(zone, name) if zone.table.ingress is ingress else None
                 if found is not None:
