@@ -254,6 +254,16 @@ async def test_a_removal_scans_only_a_sandbox_that_has_used_the_vip(client: str)
     assert not scans.called
 
 
+async def test_the_used_vips_cost_an_idle_kernel_nothing_and_never_expire(client: str) -> None:
+    declared = [line for line in balancer_rules.base_rules() if "dynamic" in line]
+    assert declared
+    assert not [line for line in declared if "size" in line or "gc-interval" not in line]
+    await NftBalancer().apply(client, table(*BACKENDS), None)
+    assert answers(client, VIP)
+    command = ["nft", "list", "set", *balancer_rules.TABLE.split(), "used4"]
+    assert f"elements = {{ {VIP} }}" in run_in_netns(client, subprocess.check_output, command).decode()
+
+
 @pytest.mark.parametrize("loss", ["", "deleted", "as in 0.8.0"])
 @pytest.mark.parametrize(("vip", "backends"), [(VIP, BACKENDS), (VIP6, BACKENDS6)])
 async def test_udp_flow_moves_whatever_became_of_its_record(client, monkeypatch, vip, backends, loss) -> None:

@@ -21,9 +21,12 @@ MAPS = ("vip4", "vip6")
 USED_SETS = ("used4", "used6")
 """The VIPs to which the sandbox has begun a flow; see used_vips.py. The fingerprint leaves them out."""
 USED_SET_RULES = (
-    " set used4 { type ipv4_addr; flags dynamic; size 65535; }",
-    " set used6 { type ipv6_addr; flags dynamic; size 65535; }",
+    " set used4 { type ipv4_addr; flags dynamic, timeout; gc-interval 1h; }",
+    " set used6 { type ipv6_addr; flags dynamic, timeout; gc-interval 1h; }",
 )
+"""No element expires. The kernel walks a dynamic set every second unless it has a `gc-interval`, which needs
+the flag `timeout`. A `size` would allocate all buckets at once; without one, a set grows to 65,535 elements.
+"""
 IPVS_MARK_CHAIN = "marking"
 """Only the IPVS balancer's ruleset has this chain. Both balancers use the same table name."""
 MARK = 0x53000000
