@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import groupby
+from math import inf
 from typing import Protocol
 
 from swarmpy.agent import journal
@@ -41,6 +42,10 @@ RULES_VERIFY_TICKS = 2
 """Firewall checks per check of the load balancers and IPsec."""
 LINK_POLL_TICKS = 10
 """Firewall checks per poll of links and forwarding entries."""
+ROLLOUT_PAUSE = 2.0
+"""Seconds without a table update after which a rollout counts as over."""
+ROLLOUT_VERIFY_INTERVAL = 5.0
+"""Seconds between checks of the load balancers until then. After each update, a check reads all rules."""
 MAX_CONCURRENT_SANDBOXES = 8
 """Maximum sandboxes programmed at once. Each spends most of its time waiting for the kernel."""
 MAX_PASSES = 3
@@ -68,6 +73,12 @@ class _Pacing:
     defer_first_backends: bool = False
     backend_removed: bool = False
     """Whether the leader has removed a backend since the last iteration began."""
+    updated_at: float = -inf
+    verified_at: float = -inf
+
+    def postpones_check(self, now: float) -> bool:
+        """Return whether a rollout is under way, and the rules were checked recently enough."""
+        return now < min(self.updated_at + ROLLOUT_PAUSE, self.verified_at + ROLLOUT_VERIFY_INTERVAL)
 
 
 class NetworkReconciler:
@@ -149,6 +160,8 @@ class NetworkReconciler:
         if message.full:
             self._received = {}
             self.complete = True
+        else:
+            self._pacing.updated_at = asyncio.get_running_loop().time()
         for delta in message.deltas:
             self._received[delta.head.id] = apply_delta(self._received.get(delta.head.id), delta)
         for network_id in message.removed:
@@ -326,7 +339,8 @@ class NetworkReconciler:
                 verify_at = clock() + coalesced(VERIFY_INTERVAL)
                 ticks += 1 + min(skippable, int(overdue / VERIFY_INTERVAL))
                 await self._security.verify_firewall()
-                if ticks % RULES_VERIFY_TICKS == 0 and self._rule_checks.is_due():
+                is_due = ticks % RULES_VERIFY_TICKS == 0 and self._rule_checks.is_due()
+                if is_due and not self._pacing.postpones_check(clock()):
                     with self._rule_checks.run():
                         await self._verify(full=False)
 
@@ -386,6 +400,7 @@ class NetworkReconciler:
         """Mark drifted rules for reprogramming. Unless `full`, yield to pending updates."""
         running = {sandbox.path for sandbox in (self._state.sandboxes() or {}).values() if sandbox.path}
         if await self._rules.verify(running, None if full else self._wake.is_set):
+            self._pacing.verified_at = asyncio.get_running_loop().time()
             await self._security.verify_ipsec()
 
     def current_state(self) -> p.NetworkState:

@@ -2,6 +2,7 @@
 
 import asyncio
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -173,6 +174,21 @@ def test_flushed_rules_are_repaired_and_stale_seq_is_not_acknowledged():
         scene.applied.clear()
         await asyncio.sleep(3)
         assert scene.applied == []
+
+    run_scenario(scenario)
+
+
+def test_a_rollout_has_fewer_drift_checks_and_still_repairs() -> None:
+    async def scenario(scene: ReconcilerRig) -> None:
+        scene.worker.update_tables(table_update(1, "t1"))
+        await asyncio.sleep(2)
+        with patch.object(scene.worker._rules, "verify", wraps=scene.worker._rules.verify) as checks:
+            scene.kernel.flush("/ns/t1")
+            for seq in range(2, 11):
+                scene.worker.update_tables(NetworkUpdates(seq=seq, full=False, deltas=()))
+                await asyncio.sleep(0.73)
+        assert checks.call_count == 1
+        assert scene.kernel.pick_backend("/ns/t1", "10.0.1.50") == "10.0.1.1"
 
     run_scenario(scenario)
 
