@@ -1,4 +1,4 @@
-"""CPU and processes of a snapshot of many stacks with tiny volumes: the first, and one after a few have changed.
+"""CPU and processes of a snapshot of many stacks with tiny volumes: the first, and two after a few have changed.
 
     python -m tests.bench.many_volumes [--stacks 40] [--changed 4] [--release VERSION] [--profile] [--write]
 
@@ -118,9 +118,10 @@ def main() -> None:
         time.sleep(QUIET_TIME)
         for one, folder in clusters.items():
             measure(one, folder, samples, f"{options.stacks} volumes, first snapshot", options)
-        for one, folder in clusters.items():
-            write(one, options.changed)
-            measure(one, folder, samples, f"{options.stacks} volumes, {options.changed} changed", options)
+        for which in ("second", "third"):  # the second also reads back what the first has written
+            for one, folder in clusters.items():
+                write(one, options.changed)
+                measure(one, folder, samples, f"{which} snapshot, {options.changed} changed", options)
         report.add(*table(samples.figures))
 
 

@@ -511,6 +511,27 @@ async def test_with_real_restic(version, tmp_path, monkeypatch):
 
 
 @pytest.mark.restic
+async def test_a_repair_visits_only_the_repositories_that_have_changed(tmp_path):
+    async def visited():
+        names = []
+        assert await (await nodes.repositories(rig.storage)).repair(names.append) == []
+        return names
+
+    rig = Rig("m1", "w1", "w2", files=lambda name: DirectoryFiles(tmp_path / f"files-{name}"))
+    nodes = Nodes(tmp_path)
+    nodes.manager = nodes.manager.in_cluster(lambda: rig)
+    await nodes.save(rig.storage)
+    assert await visited()
+    assert not await visited()
+    indexes = list(tmp_path.glob(f"files-*/cluster/{OWN}/index/*"))
+    for path in indexes:
+        path.write_bytes(b"cut short")
+    assert await visited()
+    assert indexes
+    assert not [path for path in indexes if path.exists()]
+
+
+@pytest.mark.restic
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_an_upload_without_room_ends_at_the_refusal(version, tmp_path, monkeypatch):
     async def counted(holder, request, path, content):

@@ -40,6 +40,8 @@ class Contents:
     snapshots: dict[str, int] = field(default_factory=dict)
     """When each restic snapshot was written (wall-clock ns), by ID."""
     locked: bool = False
+    sizes: dict[str, int] = field(default_factory=dict)
+    """The bytes on each node that holds it, by node ID. Only the built-in repository has them."""
 
 
 class Gateway(Protocol):

@@ -73,6 +73,7 @@ class NodeStore:
                 copy = holdings[key].copies[directory]
                 contents = found.setdefault(directory, Contents())
                 contents.locked |= copy.locked
+                contents.sizes[key] = copy.size
                 contents.snapshots |= {
                     one: at for one, at in copy.snapshots.items() if RESTIC_ID.fullmatch(one)
                 }

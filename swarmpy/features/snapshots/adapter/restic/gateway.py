@@ -69,6 +69,8 @@ class RcloneGateway:
         self._extracts: dict[str, int] = {}
         """The sizes of the scratch repositories on this node's disk, by name."""
         self._scanner = damage.Scanner()
+        self._repaired: dict[str, Contents] = {}
+        """By directory, what each repository held before its last complete repair."""
 
     async def check(self, storage: Repository) -> None:
         """Test that rclone finds the main repository where restic does."""
@@ -107,12 +109,20 @@ class RcloneGateway:
     async def repair(
         self, storage: Repository, repositories: Mapping[str, Contents], progress: Callable[[str], None]
     ) -> None:
-        """Repair one repository after the other, over the same connections."""
+        """Repair one repository after the other, over the same connections.
+
+        One whose files have the same sizes as before its last repair is skipped, so that a snapshot costs
+        what has changed.
+        """
+        self._repaired = {key: one for key, one in self._repaired.items() if repositories.get(key) == one}
         async with self._server(storage) as server:
-            for directory, contents in sorted(repositories.items()):
+            for directory in sorted(repositories.keys() - self._repaired.keys()):
+                contents = repositories[directory]
                 progress(directory)
                 try:
                     await self._repair(server, within(storage, directory), directory, contents)
+                    if contents.sizes and contents.snapshots and not contents.locked:
+                        self._repaired[directory] = contents
                 except ResticError as error:
                     logger.warning("repository not repaired: directory=%s error=%r", directory, str(error))
                     await self.check(storage)  # do not wait for a dead storage once for each volume
