@@ -503,9 +503,8 @@ class Owner:
             lost = Replacement(volume, min(old), b"", start, start)
             await self._note_ways_back(shop, Result(deployment, is_disturbed=False, replacements=[lost]))
             await run(OWNER, "swarmpy snapshot create")
-            await self._follow(
-                replace(way, command=f"swarmpy snapshot restore --overwrite {volume}", life=0.0)
-            )
+            latest = replace(way, command=f"swarmpy snapshot restore --overwrite {volume}", life=0.0)
+            await self._follow(latest, may_disturb=False)  # a node that is down gets its latest data unasked
 
     async def _try_as_deployer(self, way: WayBack, volume: str) -> None:
         """Have the deployer ask for a removed volume of the other stack."""
