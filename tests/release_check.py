@@ -64,6 +64,7 @@ STEPS = {
     "upgrade": _pytest(
         "tests/upgrade/test_live_features.py",
         "tests/upgrade/test_live_followed.py",
+        "tests/upgrade/test_live_stacks.py",
         "tests/upgrade/test_live_upgrade.py",
     ),
     "restore": _pytest("tests/e2e/test_snapshot_restore.py", keyword="advice"),

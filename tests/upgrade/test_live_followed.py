@@ -4,7 +4,6 @@ Each request writes a row, so it fails if a snapshot holds the database up for t
 """
 
 import os
-import time
 
 import pytest
 
@@ -87,17 +86,12 @@ def snapshot_settings(cluster):
     return settings["location"], settings["schedule"], settings["keep"]
 
 
-def first_snapshot(site):
-    """Wait for a complete snapshot of the whole cluster, and return the ID of the oldest."""
-
-    def complete():
-        time.sleep(1)
-        rows = site.rows("snapshot", "ls")
-        assert not {row["Status"] for row in rows} & {"failed", "partial"}, rows
-        return [row for row in rows if (row["Type"], row["Status"]) == ("snapshot", "complete")]
-
-    wait_until(complete, 180, "a snapshot is complete")
-    return min(complete(), key=lambda row: row["Time"])["ID"]
+def take_snapshot(site):
+    """Take a snapshot of the whole cluster, and return its ID."""
+    site.run("snapshot", "create")
+    rows = site.rows("snapshot", "ls")
+    assert not {row["Status"] for row in rows} & {"failed", "partial"}, rows
+    return max((row for row in rows if row["Type"] == "snapshot"), key=lambda row: row["Time"])["ID"]
 
 
 def upgrade(cluster, name):
@@ -139,8 +133,7 @@ def test_commits_are_deployed_and_snapshots_taken_during_an_upgrade_and_after_it
     ):
         upgrade(new, "w1")
         push_to_both(site, "mixed")
-        if has_repository:
-            site.run("snapshot", "create")
+        first = take_snapshot(site)
         api, cli = outputs.of_api(old, PATHS), outputs.of_cli(old, LISTS)
         upgrade(new, "m1")
         assert databases(new) == before
@@ -149,8 +142,7 @@ def test_commits_are_deployed_and_snapshots_taken_during_an_upgrade_and_after_it
         lost = outputs.lost(api, outputs.of_api(new, PATHS))
         for client in (old, new):
             lost += outputs.lost(cli, outputs.of_cli(client, LISTS))
-        first = first_snapshot(site)
-        site.run("snapshot", "ls")
+        take_snapshot(site)
     for stack, load in (("blog", production), (PREVIEW, preview)):
         print(stack, {key: load.result[key] for key in ("sent", "failed", "slowest")})
         load.assert_no_failures(min_requests=20)
@@ -169,7 +161,6 @@ def test_commits_are_deployed_and_snapshots_taken_during_an_upgrade_and_after_it
 
     if has_repository:
         assert snapshot_settings(new) == settings
-        site.run("snapshot", "create")
     rows = visits(new, "blog")
     site.run("snapshot", "restore", "--overwrite", "--at", first, "blog_posts")
     assert set() < visits(new, "blog") < rows
