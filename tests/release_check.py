@@ -97,7 +97,7 @@ for _name in ("lab", "production", "maintenance"):
 
 RELEASE = {
     "seeds": 3,
-    "upgrade": 10,
+    "upgrade": 15,
     "restore": 2,
     "faults": 6,
     "replication-upgrade": 11,

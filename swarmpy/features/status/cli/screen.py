@@ -17,7 +17,7 @@ MAX_DETAILED = 4
 MAX_PROBLEMS = 8
 """So that it stays one screen, later problems lose their details, and the rest are only counted."""
 _DETAILED = ("open", "unknown", "note")
-_LEAKS = ("cleartext", "network-mode", "route-bypass", "database-password")
+_LEAKS = ("cleartext", "route-bypass", "database-password")
 """The risks that are spelled out, once each, because they expose traffic or data already."""
 _ONLY_A_POINTER = re.compile(
     r"see (the causes with )?'[^']*'|run 'swarmpy doctor' on \S+|run '[^']*' to see why"
