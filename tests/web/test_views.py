@@ -166,6 +166,19 @@ async def test_keyboard_filter_and_focus_across_live_updates(rig: Rig, page: Pag
         await expect(scale).to_be_focused()
 
 
+async def test_enter_submits_the_sign_in_form(rig: Rig, page: Page) -> None:
+    async with serve(rig) as url:
+        await page.goto(url)
+        await expect(page.locator("h1")).to_have_text("Overview")
+        await page.evaluate("""async () => {
+          const [{ patch }, { signInPage }] = [await import("./dom.js"), await import("./views/sign-in.js")];
+          patch(document.body.appendChild(document.createElement("div")), [signInPage()]);
+        }""")
+        await page.get_by_label("Token").fill("SWMUSR-1-wrong")
+        await page.keyboard.press("Enter")
+        assert await page.get_by_label("Token").input_value() == ""  # submitting resets the form
+
+
 async def test_actions_need_confirmation_and_show_errors(rig: Rig, page: Page) -> None:
     key = await rig.create()
     async with serve(rig) as url:

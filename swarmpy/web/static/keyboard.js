@@ -49,7 +49,8 @@ export function listenForKeys(sections) {
   };
   document.addEventListener("keydown", (event) => {
     if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
-    if (event.target.matches("input")) return onFilterKey(event);
+    if (event.target.matches(".filter input")) return onFilterKey(event);
+    if (event.target.matches("input")) return;
     const section = previousKey === "g" && sections.find((item) => item.key === event.key);
     previousKey = event.key;
     if (section) {
