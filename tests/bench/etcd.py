@@ -1,5 +1,7 @@
 """Three-member etcd cluster on loopback, with real processes, on-disk storage and mutual TLS between
 peers.
+
+It gets a minimal gRPC client, because on shared cores `grpcio` costs several times what it measures.
 """
 
 import datetime

@@ -1,4 +1,4 @@
-"""CPU and processes of a snapshot of many stacks with tiny volumes: the first, and two after a few have changed.
+"""CPU and processes of a snapshot of many stacks with tiny volumes: the first, and one after a few have changed.
 
     python -m tests.bench.many_volumes [--stacks 40] [--changed 4] [--release VERSION] [--profile] [--write]
 
@@ -73,8 +73,6 @@ def measure(one: Swarmpy, folder: Path, samples: Samples, case: str, options: ar
     used = daemons_cpu_seconds(cluster) - used
     accounts = accounted.collect(one.lab, folder)
     samples.add(f"{case}: CPU (s)", one.name, used)
-    own = sum(account["daemon"]["seconds"] for account in accounts.values())
-    samples.add(f"{case}: of that, child processes (s)", one.name, used - own)
     processes = sum((Counter(account["processes"]) for account in accounts.values()), Counter())
     samples.add(f"{case}: processes", one.name, processes.total())
     if options.profile:
@@ -118,10 +116,9 @@ def main() -> None:
         time.sleep(QUIET_TIME)
         for one, folder in clusters.items():
             measure(one, folder, samples, f"{options.stacks} volumes, first snapshot", options)
-        for which in ("second", "third"):  # the second also reads back what the first has written
-            for one, folder in clusters.items():
-                write(one, options.changed)
-                measure(one, folder, samples, f"{which} snapshot, {options.changed} changed", options)
+        for one, folder in clusters.items():
+            write(one, options.changed)
+            measure(one, folder, samples, f"second snapshot, {options.changed} changed", options)
         report.add(*table(samples.figures))
 
 

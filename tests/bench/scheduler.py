@@ -9,7 +9,8 @@ nodes were paused, and then as single-task services (at most 10,000).
 Timed, in one process: planning (task creation, placement, coalescing), encoding the batch, applying it to the
 cluster state, and a watcher that detects newly assigned tasks. Not timed: building the state, admission, and
 indexing the nodes, which a leader does incrementally before it accepts commands. The SwarmKit side is
-tests/bench/swarmkit.go; it is skipped unless `tools/setup.sh bench` has built it.
+tests/bench/swarmkit.go; it is skipped unless `tools/setup.sh bench` has built it from Debian's Engine source.
+Timing a whole Swarm would mostly measure its Engines and Raft log.
 
 Rates are reported per wall-clock second and per CPU second, which is less sensitive to other load. All other
 figures are CPU time. Adding a small service to the full cluster shows the leader's cost per batch. Finally,

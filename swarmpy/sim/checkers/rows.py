@@ -2,6 +2,18 @@
 
 It knows only what the applications wrote and what commands printed, and nothing of the cluster state.
 A volume has one row per line, such as `acme 17 migrated:3`: the stack, a number, and what wrote it.
+
+The scenario's invariants:
+
+- `exact-rows`: a command gives the rows that it promised, or changes nothing.
+- `way-back`: replaced rows have one way back. It works for a week and 10 releases, unless the user is
+  notified of its loss.
+- `no-lost-row`: no other volume loses an acknowledged row.
+- `one-instant`: a stack never runs on half of a rollback.
+- `migrated`: a deployment runs the migration that restored data lacks, and no image starts whose job failed.
+- `clone`: a clone runs the code of its time, and no job again. One that fails leaves no volume.
+- `own-rows`: nobody gets another stack's rows.
+- `not-stuck`: every operation ends, and succeeds if there is no fault.
 """
 
 import math

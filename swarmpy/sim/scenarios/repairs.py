@@ -1,7 +1,12 @@
 """The repairs scenario: automatic repairs must not cost a site more visits than doing nothing.
 
-A seed gives a stack and one or two faults. They run with repairs on, and then with repairs paused and path
-verdicts ignored. The second run is left out if the first lost too few visits to be worse than any other.
+A seed chooses a web service, a database and other services, which declare only some of what they call, and
+one or two faults: containers crash or deadlock, paths break, and machines or daemons stop. For five minutes,
+two visitors a second come through a load balancer that checks the nodes' health path. A visit fails after
+10 s.
+
+That runs with repairs on, and then with repairs paused and path verdicts ignored. The second run is left out
+if the first lost too few visits to be worse than any other.
 """
 
 import asyncio
