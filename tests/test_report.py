@@ -62,7 +62,7 @@ finally:
     assert page.read_text() == MARKED
 
 
-def test_every_benchmark_has_either_a_section_or_a_row_and_every_chart_is_shown() -> None:
+def test_every_benchmark_that_writes_has_a_section_and_every_chart_is_shown() -> None:
     text = report.PERFORMANCE.read_text()
     writing = {
         path.stem
@@ -71,7 +71,7 @@ def test_every_benchmark_has_either_a_section_or_a_row_and_every_chart_is_shown(
     }
     assert writing == {bench.name for bench in BENCHES if bench.writes}
     for bench in BENCHES:
-        assert bench.writes != (f"| `{bench.name}` |" in text), bench.name
+        assert bench.writes == (report.BEGIN.format(bench.module) in text), bench.name
     assert report.BEGIN.format("tests.faults") in report.RELIABILITY.read_text()
     shown = set(report.CHART.findall(text + report.RELIABILITY.read_text()))
     assert shown == {f"charts/{path.name}" for path in (report.REFERENCE / "charts").glob("*")}
