@@ -8,6 +8,7 @@ import asyncio
 import os
 import shutil
 import subprocess
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -41,11 +42,26 @@ BACKGROUND = Priority(oom_score=KILLED_FIRST, niceness=10, weight=10)
 
 
 async def start(priority: Priority, *command: str | Path, **options: Any) -> asyncio.subprocess.Process:
-    """Start a program in a session of its own. `options` are those of asyncio. Raises OSError."""
+    """Start a program in a session of its own. `options` are those of asyncio. Raises OSError.
+
+    A cancelled call returns only when its child has ended. uvloop alone would kill that without waiting.
+    """
     prefix = _wrappers(priority)
     if priority.weight is not None and "INVOCATION_ID" in os.environ:
         prefix += await asyncio.to_thread(_scope, priority.weight)
-    return await asyncio.create_subprocess_exec(*prefix, *command, start_new_session=True, **options)
+    starting = asyncio.create_task(
+        asyncio.create_subprocess_exec(*prefix, *command, start_new_session=True, **options),
+        name="start-child",
+    )
+    try:
+        await asyncio.wait([starting])
+    except asyncio.CancelledError:
+        with suppress(OSError):  # it has not started, or has ended already
+            process = await starting
+            process.kill()
+            await process.wait()
+        raise
+    return starting.result()
 
 
 def ends_with_daemon(signal_name: str) -> tuple[str, ...]:

@@ -1,7 +1,10 @@
 """What child processes inherit from the daemon, and that none is started without deciding that."""
 
+import asyncio
 import subprocess
 import sys
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
@@ -51,3 +54,19 @@ async def test_child_runs_unchanged_whatever_the_system_refuses(priority, monkey
     command = ("/bin/echo", "$HOME ${X} $$", "a  b")
     child = await children.start(priority, *command, stdout=pipe, stderr=pipe, env={"PATH": "/nonexistent"})
     assert await child.communicate() == (b"$HOME ${X} $$ a  b\n", b"")
+
+
+@pytest.mark.parametrize("turns", range(12))
+async def test_a_cancelled_start_leaves_no_child(turns):
+    listing = Path("/proc/thread-self/children")
+    before = set(listing.read_text().split())
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    starting = asyncio.create_task(children.start(children.ESSENTIAL, "sleep", "600", **pipes))
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    starting.cancel()
+    with suppress(asyncio.CancelledError):
+        child = await starting
+        child.kill()
+        await child.wait()
+    assert set(listing.read_text().split()) <= before
