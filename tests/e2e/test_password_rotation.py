@@ -93,6 +93,7 @@ def test_no_request_fails_and_old_passwords_end(small: Cluster, tmp_path: Path) 
     (secret := tmp_path / "database_url").write_text(FIRST_URL)
     (answers := tmp_path / "answers").touch()
     (tmp_path / "compose.yaml").write_text(COMPOSE.replace("IMAGE", postgres.push(small)))
+    run("swarmpy grant add shop port=8080")  # web counts as a database, since it runs in that image
     run("swarmpy stack deploy -c compose.yaml shop")
     database = small.wait_running("shop_db", 1)[0]["ID"]
     with load(small, tmp_path):
