@@ -115,6 +115,17 @@ def test_services_with_one_tag_or_variable_stay_or_move_together(
     assert [digest(commits), digest(commits, "s_web")] == expected
 
 
+@pytest.mark.parametrize(("routed", "image"), [("db", "wiki:1"), ("web", "sidecar:${VERSION:-1}")])
+def test_a_route_from_a_flag_counts_like_one_in_the_file(commits, registry, routed, image):
+    server = 'web: {image: "server:${VERSION:-1}"}'
+    text = project(f"{DATA}, {NO_CHECKPOINT}", image, server)
+    commits.follow(f"{routed}=shop.test,port=80")
+    commits.push(text)
+    registry.digest = NEW
+    commits.push(text + "# changed\n")
+    assert [digest(commits), digest(commits, "s_web")] == [NEW, NEW]
+
+
 def test_the_advice_takes_the_newer_image_and_so_does_another_tag(commits, registry):
     commits.push(project())
     assert "newer" not in commits.push()

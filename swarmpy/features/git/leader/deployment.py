@@ -274,7 +274,7 @@ class Deployment:
             obstacles = preview_grants.PreviewObstacles(
                 self._follow, self._settings.preview_grants, request.locations
             )
-        elif not published_ports.has_route(self._owner, request.services):
+        elif not deployment.routed_services(self._owner, request.services):
             obstacles = published_ports.UnroutedObstacles(self._follow.id, request.locations)
         for line in self._project.error.splitlines():
             obstacles.add_error("stack", self._follow.id, InvalidArgument(line))

@@ -13,10 +13,11 @@ from swarmpy.features.stacks.plan import access, temporary
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import File, FileKind, render_step
 from swarmpy.features.stacks.plan.obstacles import Obstacles
+from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model import step_report
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import LABEL, PUSHED, canonical_name, pinned_id, registry_of
-from swarmpy.model.labels import BUILT_LABEL
+from swarmpy.model.labels import BUILT_LABEL, ROUTES_LABEL
 from swarmpy.model.objects import Build, Follow, Image, User
 from swarmpy.model.specs import NetworkSpec, ServiceSpec, compact_json, normalize_keys, parse_spec
 from swarmpy.plan import images
@@ -59,6 +60,12 @@ def deployer(state: ClusterState, follow: Follow) -> User:
 def deployed_specs(state: ClusterState, stack: str) -> dict[str, Json]:
     """Return the specs of the stack's services by name."""
     return {item.name: parse_spec(item.requested.spec) for item in Owner(state, stack).own_services}
+
+
+def routed_services(owner: Owner, specs: list[Json]) -> set[str]:
+    """Return the names of the services that have a route, in these specs or in the stack's settings."""
+    from_flags = {one.service for one in stored.of(owner.state, owner.stack).routes.values() if one.service}
+    return from_flags | {spec["Name"] for spec in specs if ROUTES_LABEL in spec.get("Labels", {})}
 
 
 def image_of(spec: Json) -> str:

@@ -2,10 +2,9 @@
 
 from collections.abc import Iterator
 
-from swarmpy.features.git.plan.deployment import Json, Request, image_of
+from swarmpy.features.git.plan.deployment import Json, Request, image_of, routed_services
 from swarmpy.model import storage
 from swarmpy.model.images import canonical_name, pinned_id, pushed_id, repository_of
-from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.access.ownership import Owner
@@ -21,7 +20,7 @@ def reasons(owner: Owner, specs: list[Json], request: Request, *, watched: bool)
     one application must not run different versions: they have one tag, or one variable for their tags.
     """
     images = {spec["Name"]: canonical_name(image_of(spec)) for spec in specs}
-    routed = {images[spec["Name"]] for spec in specs if ROUTES_LABEL in spec.get("Labels", {})}
+    routed = {images[name] for name in routed_services(owner, specs) & images.keys()}
     deployed = {service.name: service.requested for service in owner.own_services}
     always = {name for name in images if request.pull_policies.get(name) == "always"}
     moving = always | {name for name, image in images.items() if watched or image in routed}

@@ -1,24 +1,15 @@
 """Leaves out the ports that a commit publishes for development, if its stack has a route instead."""
 
 from swarmpy.features.git.plan import status
-from swarmpy.features.git.plan.deployment import Json
+from swarmpy.features.git.plan.deployment import Json, routed_services
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.ports import has_had_route, is_approved
-from swarmpy.features.stacks.plan.settings import stored
-from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.specs import Port, compact_json, service_view
 from swarmpy.plan.access.fields import PORT_KINDS, Need, database_listener, needs_grant
 from swarmpy.plan.access.ownership import Owner
 
 MAX_LISTED = 4
 """The ports of one service that the note names."""
-
-
-def has_route(owner: Owner, services: list[Json]) -> bool:
-    """Return whether the stack has a stored route, or one in these specs."""
-    if any(one.service for one in stored.of(owner.state, owner.stack).routes.values()):
-        return True
-    return any(ROUTES_LABEL in spec.get("Labels", {}) for spec in services)
 
 
 def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
@@ -28,7 +19,7 @@ def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
     for none if the cluster chooses the number, so such a port is still left out if it is a database's, or
     once the route is gone.
     """
-    is_routed = has_route(owner, services) or _runs_with_route(owner, commit)
+    is_routed = bool(routed_services(owner, services)) or _runs_with_route(owner, commit)
     was_routed = is_routed or _may_have_closed_ports(owner)
     listed = []
     for spec in services:
@@ -50,7 +41,7 @@ def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
 
 def first_notes(owner: Owner, services: list[Json]) -> list[str]:
     """Return the advice for a new stack without a route."""
-    return [] if owner.own_services or has_route(owner, services) else [_route_advice(owner.stack)]
+    return [] if owner.own_services or routed_services(owner, services) else [_route_advice(owner.stack)]
 
 
 def _may_have_closed_ports(owner: Owner) -> bool:
