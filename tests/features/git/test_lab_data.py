@@ -106,14 +106,14 @@ def test_commits_keep_data(site: Site, subtests: pytest.Subtests, tmp_path: Path
     for path in DATABASES:
         assert "db-wal" in write_to_wal(site, path)
     shell(site, "shop_db", "echo row >/old/rows")
-    first = shell(site, "shop_app", "printenv V")
+    first = shell(site, "shop_app", "echo $V")
     expected = [["committed", "written"], ["written"], ["written"], ["imported", "written"]]
 
     publish_all(site, tmp_path, "new")
     second = SHOP.replace("V=1", "V=2")
     push(second)
     with subtests.test("a commit keeps each database with its WAL"):
-        assert shell(site, "shop_app", "printenv V") != first
+        assert shell(site, "shop_app", "echo $V") != first
         assert rows() == expected
     with subtests.test("a database on latest stays, and a server's sidecar moves with it"):
         found = [shell(site, f"shop_{name}", "cat /proof") for name in ("db", "web", "sidecar")]
