@@ -136,7 +136,11 @@ class Visitor(threading.Thread):
 
     def wait_for_progress(self) -> None:
         count = len(self.acknowledged) + 20
-        wait_for("the site to answer", lambda: len(self.acknowledged) >= count, 600)
+        try:
+            wait_for("the site to answer", lambda: len(self.acknowledged) >= count, 600)
+        except AssertionError as error:
+            error.add_note(f"The last failures: {self.failures[-5:]}")
+            raise
 
     def longest_pause(self, since: float) -> float:
         times = list(self.acknowledged.values())
