@@ -108,7 +108,7 @@ class Visitor(threading.Thread):
         self.page = b""
         self.stopping = threading.Event()
         self._cluster = cluster
-        self._context = ssl.create_default_context(cadata=root_certificate)
+        self._tls = ssl.create_default_context(cadata=root_certificate)
 
     def run(self) -> None:
         for number in itertools.count():
@@ -125,7 +125,7 @@ class Visitor(threading.Thread):
             connection.sock = run_in_netns(
                 self._cluster.namespace, socket.create_connection, (FLOATING, 443), 5
             )
-            connection.sock = self._context.wrap_socket(connection.sock, server_hostname=SITE)
+            connection.sock = self._tls.wrap_socket(connection.sock, server_hostname=SITE)
             connection.sock.settimeout(30)
             connection.request("GET", path)
             reply = connection.getresponse()
