@@ -21,11 +21,11 @@ def polled(stacks=1, **settings):
     return h
 
 
-def waits(h, *listings):
+def waits(h, *listings, took=0):
     """Return the seconds until each stack's next poll, after these of the shop."""
     last = polls.Poll(h.now)
     for listing in listings:
-        last = last.followed_by(h.now, listing, has_tags=True)
+        last = last.followed_by(h.now, listing, has_tags=True, took=took * SECOND)
     known = {one.id: polls.Poll(h.now) for one in h.state.follows} | {"shop": last}
     return {stack: (at - h.now) / SECOND for stack, at in polls.schedule(h.state, known, 0).items()}
 
@@ -38,7 +38,15 @@ def test_a_server_gets_about_one_poll_a_second(stacks, seconds):
 
 @pytest.mark.parametrize("seconds", [5, 61, 3600])
 def test_a_chosen_interval_is_kept(seconds):
-    assert waits(polled(25, interval=seconds * SECOND), Listing(error="timed out"))["shop"] == seconds
+    assert (
+        waits(polled(25, interval=seconds * SECOND), Listing(error="timed out"), took=20)["shop"] == seconds
+    )
+
+
+@pytest.mark.parametrize(("took", "seconds"), [(2, 10), (3, 15), (12, 60), (100, 160)])
+def test_slow_polls_do_not_run_back_to_back(took, seconds):
+    found = waits(polled(2), Listing(), took=took)
+    assert (found["shop"], found["site1"]) == (seconds, 10)
 
 
 def test_errors_slow_one_stack_down_and_a_rate_limit_all_of_its_server():

@@ -100,6 +100,7 @@ class Follower:
             listing = await self._site.ports.repositories.list_branches(
                 follow.repository, with_tags=follow.settings.follows_tags
             )
+            took = self._leader.now() - at
             tag, heads = tags.resolve(follow.settings, listing)
             heads = previews.relevant(self._leader.state, follow, heads)
             last = self._last_polls.get(stack, polls.Poll(follow.polled_at))
@@ -118,7 +119,7 @@ class Follower:
         )
         if admission.is_news(self._leader.now(), self._leader.state, command):
             await self._leader.submit(command)
-        self._last_polls[stack] = last.followed_by(at, listing, has_tags=has_tags)
+        self._last_polls[stack] = last.followed_by(at, listing, has_tags=has_tags, took=took)
 
     async def _look_up_tags(self, follow: Follow) -> dict[str, TagLookup]:
         """Ask once about each tag whose new digest would be deployed."""

@@ -13,10 +13,12 @@ from swarmpy.state.cluster_state import ClusterState
 
 MIN_INTERVAL = 10 * SECOND
 MAX_INTERVAL = FollowSettings().interval
-"""The longest automatic time between two polls. A stack whose interval nobody chose stores this value."""
+"""The longest automatic pause between two polls. A stack whose interval nobody chose stores this value."""
 HOST_INTERVAL = SECOND
 """The time between two polls of one server, for as long as MAX_INTERVAL allows."""
 MAX_THROTTLED_INTERVAL = 10 * MAX_INTERVAL
+REST_FACTOR = 4
+"""The pause after a poll, in multiples of its duration. Polls would otherwise use up a slow leader's CPU."""
 REQUEST_DELAY = 2 * SECOND
 """The least time between two polls, however many webhooks arrive."""
 
@@ -29,17 +31,24 @@ class Poll(NamedTuple):
     failures: int = 0
     throttled: int = 0
     """How many of those failures were for the server's rate limit."""
+    took: int = 0
+    """How long the repository took to list."""
 
-    def followed_by(self, at: int, listing: Listing, *, has_tags: bool) -> Poll:
+    def followed_by(self, at: int, listing: Listing, *, has_tags: bool, took: int) -> Poll:
         """Return the record of the next poll."""
         failures = self.failures + 1 if listing.error else 0
-        return Poll(
-            at, at if has_tags else self.tags_at, failures, self.throttled + 1 if listing.throttled else 0
-        )
+        throttled = self.throttled + 1 if listing.throttled else 0
+        return Poll(at, at if has_tags else self.tags_at, failures, throttled, took)
 
 
 def _backoff(first: int, doublings: int, limit: int) -> int:
     return min(first << min(doublings, 10), limit)
+
+
+def _automatic_interval(usual: int, last: Poll) -> int:
+    """Return the time from the start of the last poll to the start of the next."""
+    rest = min(REST_FACTOR * last.took, MAX_INTERVAL)
+    return max(_backoff(usual, last.failures, MAX_INTERVAL), last.took + rest)
 
 
 def schedule(state: ClusterState, polls: Mapping[str, Poll], began: int) -> dict[str, int]:
@@ -58,7 +67,7 @@ def schedule(state: ClusterState, polls: Mapping[str, Poll], began: int) -> dict
         )
         for index, (follow, chosen) in enumerate(follows):
             last = polls.get(follow.id, Poll(follow.polled_at))
-            interval = _backoff(usual, last.failures, MAX_INTERVAL) if chosen == MAX_INTERVAL else chosen
+            interval = _automatic_interval(usual, last) if chosen == MAX_INTERVAL else chosen
             if follow.requested_at >= last.at:
                 due[follow.id] = last.at + REQUEST_DELAY
             else:
