@@ -4,7 +4,7 @@ import re
 
 OLDEST_KERNEL = (5, 10)
 OLDEST_ENGINE = (20, 10)
-PREVIOUS_RELEASE = "0.8.0"
+PREVIOUS_RELEASE = "0.9.0"
 """The only release that works in one cluster with this one."""
 
 

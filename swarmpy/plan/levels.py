@@ -9,7 +9,7 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Node, NodeDescription
 from swarmpy.state.cluster_state import ClusterState
 
-VERSIONS = ("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0")
+VERSIONS = ("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0")
 """The first version of swarmpy with each level."""
 FEATURE_LEVEL = len(VERSIONS) - 1
 """The level of this version."""
