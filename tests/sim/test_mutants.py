@@ -7,7 +7,7 @@ import pytest
 from swarmpy.sim.mutants.base import Bug
 from swarmpy.sim.mutants.cluster import ALL_BUGS as BUGS
 from swarmpy.sim.runs import run_seed
-from tests.sim.command import BROKEN, simulate, span
+from tests.sim.command import BROKEN, CAMPAIGN, simulate, span
 
 SAMPLE = ("no-fsync", "stale-read", "no-drain", "updates-at-once")
 """What `make test` plants: one bug each in storage, consensus, networking and updates."""
@@ -16,10 +16,7 @@ SAMPLE = ("no-fsync", "stale-read", "no-drain", "updates-at-once")
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "bug",
-    [
-        pytest.param(bug, id=name, marks=() if name in SAMPLE else pytest.mark.full)
-        for name, bug in BUGS.items()
-    ],
+    [pytest.param(bug, id=name, marks=() if name in SAMPLE else CAMPAIGN) for name, bug in BUGS.items()],
 )
 @pytest.mark.slow
 def test_planted_bugs_are_caught(bug: Bug) -> None:

@@ -7,6 +7,7 @@ from swarmpy.sim.mutants.base import planted
 from swarmpy.sim.runs import run_seed
 from swarmpy.sim.workloads import replica_drills as drills
 from tests.features.replication.harness import outcome_of
+from tests.sim.command import sweep
 
 
 def outcome(drill, seed=1):
@@ -49,6 +50,6 @@ def test_planted_bug(bug, drill, rules):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [2, *(pytest.param(n, marks=pytest.mark.full) for n in range(3, 21))])
+@pytest.mark.parametrize("seed", sweep(range(2, 21)))
 def test_random_operations_and_faults(seed):
     assert run_seed("replication", seed).violation is None, f"swarmpy sim --world replication --seed {seed}"

@@ -3,11 +3,12 @@
 import pytest
 
 from swarmpy.sim.runs import run_seed
+from tests.sim.command import sweep
 
-pytestmark = [pytest.mark.slow, pytest.mark.full]
+pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", sweep(range(8), default=0, sharded=2))
 def test_seed(seed):
     outcome = run_seed("backends", seed)
     assert outcome.violation is None, f"swarmpy sim --world backends --seed {seed}"

@@ -3,11 +3,12 @@
 import pytest
 
 from swarmpy.sim.runs import run_seed
+from tests.sim.command import sweep
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.full) for n in range(1, 8))])
+@pytest.mark.parametrize("seed", sweep(range(8)))
 def test_seed(seed):
     outcome = run_seed("checkpoints", seed)
     assert outcome.violation is None, f"swarmpy sim --world checkpoints --seed {seed}"

@@ -71,6 +71,7 @@ def test_kill_during_request_is_not_a_crash() -> None:
 
 @pytest.mark.parametrize("name", sorted(REGISTRY))
 @pytest.mark.full
+@pytest.mark.campaign
 def test_survives_each_fault_alone(name: str) -> None:
     outcome = run_seed("cluster", 11, faults=[name])
     assert outcome.violation is None, f"{outcome.violation}"

@@ -3,11 +3,12 @@
 import pytest
 
 from swarmpy.sim.runs import run_seed
+from tests.sim.command import sweep
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.full) for n in range(1, 20))])
+@pytest.mark.parametrize("seed", sweep(range(20)))
 def test_seed(seed):
     outcome = run_seed("deployments", seed)
     assert outcome.violation is None, f"swarmpy sim --world deployments --seed {seed}"

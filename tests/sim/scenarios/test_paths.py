@@ -3,12 +3,13 @@
 import pytest
 
 from swarmpy.sim.runs import run_seed
+from tests.sim.command import sweep
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("managers", [1, pytest.param(3, marks=pytest.mark.full)])
-@pytest.mark.parametrize("seed", [1, *(pytest.param(n, marks=pytest.mark.full) for n in range(2, 6))])
+@pytest.mark.parametrize("seed", sweep(range(1, 6), sharded=0))
 def test_seed(seed, managers):
     """With one manager, seed 1 has the database on the leader, so that the cut also takes the leader away."""
     outcome = run_seed("paths", seed, managers=managers, workers=2)

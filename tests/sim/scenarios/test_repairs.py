@@ -23,6 +23,7 @@ def test_deadlock_is_cured_only_with_repairs() -> None:
 
 
 @pytest.mark.full
+@pytest.mark.campaign
 def test_no_visit_fails_without_a_fault() -> None:
     output = simulate("--world", "repairs", "--seeds", "0..11", "--faults", "")
     assert output.count("failed visits 0,") == 12, output

@@ -15,6 +15,7 @@ from swarmpy.ports import RaftRole
 from swarmpy.sim.checkers import invariants
 from swarmpy.sim.checkers.restore import SERVICE_LABEL, RestoreChecker
 from swarmpy.sim.fakes.containers import Behaviour, Container
+from tests.sim.command import sweep
 from tests.sim.scenarios.disaster import Disaster, run
 from tests.sim.scenarios.scripted import roles, until
 
@@ -110,7 +111,7 @@ class Scene:
         return Counter(item.image for item in found if item.labels[SERVICE_LABEL] != "web")
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.full) for n in range(1, 12))])
+@pytest.mark.parametrize("seed", sweep(range(12)))
 def test_containers_serve_until_their_replacements_can_run(seed: int) -> None:
     rng = random.Random(seed)
 

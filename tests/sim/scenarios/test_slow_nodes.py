@@ -3,12 +3,13 @@
 import pytest
 
 from swarmpy.sim.runs import run_seed
+from tests.sim.command import sweep
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("managers", [1, 3])
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.full) for n in range(1, 20))])
+@pytest.mark.parametrize("seed", sweep(range(20)))
 def test_seed(seed, managers):
     outcome = run_seed("slow-nodes", seed, managers=managers)
     assert outcome.violation is None, f"swarmpy sim --world slow-nodes --seed {seed} --managers {managers}"

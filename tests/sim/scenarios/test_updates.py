@@ -14,6 +14,7 @@ STATES = {
 
 @pytest.mark.timeout(900)
 @pytest.mark.full
+@pytest.mark.campaign
 def test_workload_reaches_every_update_state() -> None:
     seen: set[str] = set()
     for seed in range(2, 40):

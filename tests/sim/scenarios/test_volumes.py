@@ -3,13 +3,12 @@
 import pytest
 
 from swarmpy.sim.runs import run_seed
+from tests.sim.command import sweep
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize(
-    "seed", [0, 11, 23, *(pytest.param(n, marks=pytest.mark.full) for n in range(24, 72))]
-)
+@pytest.mark.parametrize("seed", sweep([0, 11, *range(23, 72)], default=3))
 def test_seed(seed):
     outcome = run_seed("volumes", seed)
     assert outcome.violation is None, f"swarmpy sim --world volumes --seed {seed}"
