@@ -67,11 +67,13 @@ def test_a_chosen_setting_is_kept():
     assert (stage.state.cluster.health_grace, stage.state.cluster.memory_guard) == (False, True)
 
 
-def test_an_upgrade_from_the_previous_release_changes_only_the_level():
+@pytest.mark.parametrize("level", range(levels.DEFAULTS_LEVEL, levels.FEATURE_LEVEL))
+def test_an_upgrade_of_a_cluster_that_has_the_defaults_changes_only_the_level(level):
     stage = upgrading("w1")
-    before = replace(stage.state.cluster, snapshots=None)
+    before = replace(stage.state.cluster, snapshots=None, feature_level=level)
     stage.put(Put(before))
     stage.advance(60)
+    assert stage.state.cluster.feature_level == levels.PREVIOUS_LEVEL
     stage.set_node("w1", about=NEW)
     stamps = {"version": before.version, "updated_at": before.updated_at}
     assert replace(stage.state.cluster, **stamps) == replace(before, feature_level=levels.FEATURE_LEVEL)

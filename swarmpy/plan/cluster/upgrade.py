@@ -23,9 +23,10 @@ def plan(now: int, state: ClusterState) -> Plan:
     upgraded = (node for node in state.nodes if node.description.feature_level >= levels.FEATURE_LEVEL)
     if not any(map(_is_manager, upgraded)):
         return EMPTY_PLAN  # the leader's own node has yet to report its version
+    if cluster.feature_level < levels.DEFAULTS_LEVEL:
+        cluster = replace(defaults.with_built_in_repository(now, defaults.adopt(cluster)), upgraded_at=now)
     if cluster.feature_level < levels.PREVIOUS_LEVEL:
-        adopted = defaults.with_built_in_repository(now, defaults.adopt(cluster))
-        cluster = replace(adopted, feature_level=levels.PREVIOUS_LEVEL, upgraded_at=now)
+        cluster = replace(cluster, feature_level=levels.PREVIOUS_LEVEL)
     older = levels.older_nodes(state)
     wake_at = None
     if all(node.status.state is NodeState.DOWN and not _is_manager(node) for node in older):

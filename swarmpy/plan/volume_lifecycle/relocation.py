@@ -157,7 +157,7 @@ def _is_as_before_upgrade(state: ClusterState, name: str) -> bool:
     """Return whether all tasks that mount the volume started before the cluster adopted the defaults. Those
     must not move them, so they are brought together only once one is replaced.
     """
-    if state.cluster is None or state.cluster.feature_level < levels.PREVIOUS_LEVEL:
+    if state.cluster is None or state.cluster.feature_level < levels.DEFAULTS_LEVEL:
         return True
     if not state.cluster.upgraded_at:
         return False

@@ -73,7 +73,7 @@ def follow_status(h):
 
 def of_an_old_release(affinity="preferred"):
     h = Outages()
-    h.put(Put(replace(h.state.cluster, volume_affinity=affinity, feature_level=levels.PREVIOUS_LEVEL - 1)))
+    h.put(Put(replace(h.state.cluster, volume_affinity=affinity, feature_level=levels.DEFAULTS_LEVEL - 1)))
     return h
 
 
