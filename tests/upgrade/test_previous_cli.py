@@ -3,9 +3,6 @@
 import asyncio
 import subprocess
 import sys
-from functools import partial
-
-import pytest
 
 from tests.api.conftest import rig
 from tests.upgrade import release
@@ -13,27 +10,25 @@ from tests.upgrade import release
 __all__ = ["rig"]
 
 
-@pytest.mark.parametrize(
-    ("setting", "key"),
-    [("network_mode: 'service:vpn'", "network_mode"), ("pre_start: [{command: migrate}]", "pre_start")],
-)
-async def test_a_key_that_it_leaves_to_the_daemon_is_refused(rig, tmp_path, setting, key):
-    cli = [*release.check_out(tmp_path, release.LATEST), sys.executable, "-m", "swarmpy"]
-    command = [
-        *cli,
-        "-H",
-        f"unix://{rig.socket}",
-        "stack",
-        "deploy",
-        "-d",
-        "--resolve-image=never",
-        "-c-",
-        "a",
-    ]
-    deploy = partial(asyncio.to_thread, subprocess.run, command, capture_output=True, text=True)
-    file = "services: {vpn: {image: 'vpn:1'}, app: {image: 'app:1', %s}}"
+FILE = """
+services:
+  web:
+    image: web:1
+    x-routes: [{host: shop.test, port: 80, tls: "off"}]
+    environment: {MODE: production}
+    volumes: ["files:/files"]
+  worker: {image: "worker:1", deploy: {replicas: 2}}
+volumes: {files: {}}
+"""
 
-    refused = await deploy(input=file % setting)
-    assert (refused.returncode, len(rig.control.current.services)) == (1, 0)
-    assert f"`{key}" in refused.stderr
-    assert (await deploy(input=file % "")).returncode == 0
+
+async def test_it_deploys_a_file_as_this_versions_cli_does(rig, tmp_path):
+    async def deploy(*prefix):
+        cli = [*prefix, sys.executable, "-m", "swarmpy", "-H", f"unix://{rig.socket}"]
+        command = [*cli, "stack", "deploy", "-d", "--resolve-image=never", "-c-", "shop"]
+        await asyncio.to_thread(subprocess.run, command, input=FILE, text=True, check=True)
+        return {service.name: service.spec for service in rig.control.current.services}
+
+    specs = await deploy(*release.check_out(tmp_path, release.LATEST))
+    assert specs.keys() == {"shop_web", "shop_worker"}
+    assert await deploy() == specs

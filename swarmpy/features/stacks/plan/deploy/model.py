@@ -68,8 +68,6 @@ class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """Whether the service has neither `restart` nor `deploy`, so that it may be meant to run once."""
     restart_with: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_DEPENDENCIES)] = ()
     """The dependencies whose new tasks give it new tasks too."""
-    unsupported: tuple[Annotated[str, msgspec.Meta(max_length=100)], ...] = ()
-    """The keys that 0.8.0's CLI leaves to the daemon to refuse. This version's CLI refuses them itself."""
 
     def is_native(self, architecture: str) -> bool:
         """Return whether `platform` is that of a node with this architecture."""

@@ -49,9 +49,6 @@ class _Setting:
 def deploy(draft: Draft, spec: Spec, old: Service | None, submit: Callable[[Spec], None]) -> None:
     """Have `submit` add the service's step, with those of its optional keys that apply. Raises StackError."""
     keys = draft.stack.optional.get(spec["Name"], OptionalKeys())
-    if keys.unsupported:
-        text = f"`{keys.unsupported[0]}` is not supported: remove it, or upgrade the CLI for advice"
-        raise StackError("service", spec["Name"], InvalidArgument(text))
     view = service_view(compact_json(spec))
     settings = [item for find in _FINDERS for item in find(draft, view, old, keys)]
     if not settings:
