@@ -13,7 +13,7 @@ from swarmpy.features.routes.plan.proxy import proxy_config
 from swarmpy.model import codec
 from swarmpy.model.labels.routes import parse
 from swarmpy.model.network.tables import NetworkTable, digest
-from swarmpy.plan.levels import FEATURE_LEVEL, PREVIOUS_LEVEL, VERSIONS
+from swarmpy.plan.levels import PREVIOUS_LEVEL, VERSIONS
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
 from tests.features.routes.plan_harness import Cluster
@@ -27,6 +27,7 @@ ROUTES = {
     "kept": "d.test,port=80,eject=false;e.test,port=80,after=plain",
     "limited": "f.test,port=80,max-requests=4,deny=192.0.2.7,eject=false;g.test,port=80",
 }
+WANTED = {route._replace(after="") for text in ROUTES.values() for route in parse(text)}
 AS_LEADER_AND_AGENT = """
 import json, sys
 import swarmpy
@@ -49,7 +50,18 @@ def routes_in(table):
     return {backend.route for backend in proxy_config(table, None).backends}
 
 
-def test_the_previous_release_builds_the_same_table_and_serves_the_same_routes(tmp_path):
+def as_previous_release(tmp_path, state, table):
+    """Return the table that it builds from `state`, and its digest of and routes in `table`."""
+    previous = VERSIONS[PREVIOUS_LEVEL]
+    given = json.dumps([serialization.save(state).hex(), codec.encode(table).hex()])
+    command = [*check_out(tmp_path, previous), sys.executable, "-c", AS_LEADER_AND_AGENT]
+    version, built, held, served = json.loads(subprocess.check_output(command, input=given, text=True))
+    assert version == previous
+    return bytes.fromhex(built), held, set(parse(served))
+
+
+@pytest.fixture(scope="module")
+def cluster():
     cluster = Cluster(*(make_node(name, feature_level=PREVIOUS_LEVEL) for name in "ab"))
     cluster.put(Put(replace(cluster.state.cluster, feature_level=PREVIOUS_LEVEL)))
     cluster.configure(trusted_proxies="192.0.2.0/24", trusted_hops="2", forwarded_host="true")
@@ -57,29 +69,24 @@ def test_the_previous_release_builds_the_same_table_and_serves_the_same_routes(t
         cluster.deploy(name, routes, 2)
     cluster.run_agents()
     cluster.deploy("plain", ROUTES["plain"], 2, image="app:2")  # so that its tasks have versions
+    assert any(one.version for one in cluster.table().endpoints)
+    return cluster
+
+
+def test_the_previous_release_builds_the_same_table_and_serves_the_same_routes(tmp_path, cluster):
     table = cluster.table()
-    assert any(one.version for one in table.endpoints)
-
-    previous = VERSIONS[PREVIOUS_LEVEL]
-    given = json.dumps([serialization.save(cluster.state).hex(), codec.encode(table).hex()])
-    command = [*check_out(tmp_path, previous), sys.executable, "-c", AS_LEADER_AND_AGENT]
-    version, built, held, served = json.loads(subprocess.check_output(command, input=given, text=True))
-
-    wanted = {route._replace(after="") for text in ROUTES.values() for route in parse(text)}
-    assert (version, bytes.fromhex(built), held) == (previous, codec.encode(table), digest(table))
-    assert {*parse(served)} == wanted
-    assert routes_in(codec.decode(NetworkTable, bytes.fromhex(built))) == wanted
+    built, held, served = as_previous_release(tmp_path, cluster.state, table)
+    assert (built, held, served) == (codec.encode(table), digest(table), routes_in(table))
+    assert {route._replace(after="") for route in served} == WANTED
 
 
-def test_an_upgraded_cluster_sends_the_routes_in_one_field():
-    cluster = Cluster(*(make_node(name, feature_level=FEATURE_LEVEL) for name in "ab"))
-    cluster.put(Put(replace(cluster.state.cluster, feature_level=FEATURE_LEVEL)))
-    for name, routes in ROUTES.items():
-        cluster.deploy(name, routes, 1)
-    table = cluster.table()
-    assert not any(one.full_routes or one.limited_routes or one.no_ejection for one in table.services)
-    served = {route._replace(after="") for route in routes_in(table)}
-    assert served == {route._replace(after="") for text in ROUTES.values() for route in parse(text)}
+def test_the_routes_of_a_leader_whose_own_upgrade_is_not_complete_keep_their_options(tmp_path, cluster):
+    """A manager of 0.8.0 that is down keeps a leader of 0.9.0 in that state, unknown to a worker."""
+    held_up = replace(cluster.state.cluster, feature_level=PREVIOUS_LEVEL - 1)
+    built, _, _ = as_previous_release(tmp_path, cluster.state.with_changes([Put(held_up)]), cluster.table())
+    table = codec.decode(NetworkTable, built)
+    assert any(one.limited_routes for one in table.services)
+    assert (routes_in(table), codec.encode(table)) == (WANTED, built)
 
 
 @pytest.mark.parametrize("version", since("0.3.0"))

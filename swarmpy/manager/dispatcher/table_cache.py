@@ -7,7 +7,6 @@ from operator import is_
 
 from swarmpy.model.messages import NetworkUpdates, RouteGap
 from swarmpy.model.network.tables import NetworkTable, TableDelta, compute_delta, without_same_members
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.network import tables
 from swarmpy.plan.network.ingress_update import update_table
 from swarmpy.plan.nodes.status import awaited_nodes
@@ -128,9 +127,7 @@ class TableCache:
         for source, delta in known:
             if source is old:
                 return delta
-        delta = compute_delta(old, table)
-        if gate_is_open(self._state):
-            delta = without_same_members(old, delta)
+        delta = without_same_members(old, compute_delta(old, table))
         known[:] = [(old, delta), *known[: MAX_DELTAS - 1]]
         return delta
 

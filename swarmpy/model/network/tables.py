@@ -82,7 +82,9 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """The service's routes that are in effect, in the syntax of their label. Ingress network only."""
     canary: CanaryShare | None = None
     full_routes: str = ""
-    """In tables of 0.8.0 and earlier, replaces `routes`, which then has only the basic options."""
+    """Replaces `routes`, which then has only the basic options. Only earlier releases set it: in tables
+    that an agent has on disk, and in those of a 0.9.0 leader whose own upgrade is not complete.
+    """
     no_ejection: tuple[str, ...] = ()
     """In those tables, the addresses of the routes with `eject=false`."""
     stack: str = ""
@@ -109,7 +111,7 @@ class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     draining: tuple[str, ...] = ()
     """The IDs of the nodes that are drained or shutting down."""
     logs_senders: bool = False
-    """Set until the gate opens, because a 0.8.0 node logs no referrers and user agents without it."""
+    """Has no effect. It is part of the digest of the tables that have `ServiceEntry.full_routes`."""
 
 
 class PublishedPort(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):

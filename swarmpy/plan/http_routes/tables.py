@@ -5,22 +5,16 @@ from functools import lru_cache
 
 from msgspec.structs import replace
 
-from swarmpy.model.labels.routes import ANY_HOST, Route, format_routes
+from swarmpy.model.labels.routes import Route, format_routes
 from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import endpoint_view, service_view
 from swarmpy.plan.http_routes.pages import pages_of
 from swarmpy.plan.http_routes.versions import versioned_endpoints
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.routes import cluster_routes, cluster_settings
 from swarmpy.plan.nodes.status import is_draining
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.state.cluster_state import ClusterState
-
-_BASIC = {
-    name: Route._field_defaults[name] for name in ("health", "hold_timeout", "compress", "hsts", "rate_limit")
-}
-"""The options that 0.8.0 leaves at their defaults in `ServiceEntry.routes`."""
 
 
 def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
@@ -31,11 +25,7 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
             route._replace(hold_timeout=0) if service.view.is_scaled_to_zero else route
         )
     draining = (one.id for one in state.nodes if is_draining(one))
-    settings = RouteSettings(
-        **cluster_settings(state)._asdict(),
-        draining=tuple(sorted(draining)),
-        logs_senders=not gate_is_open(state),
-    )
+    settings = RouteSettings(**cluster_settings(state)._asdict(), draining=tuple(sorted(draining)))
     return replace(with_service_routes(state, table, routes), routing=settings)
 
 
@@ -43,12 +33,11 @@ def with_service_routes(
     state: ClusterState, table: NetworkTable, routes: Mapping[str, Sequence[Route]]
 ) -> NetworkTable:
     """Return the table with `routes`, which are by service ID, and with their tasks' versions and ports."""
-    with_labels = _with_label if gate_is_open(state) else _for_previous_release
     entries = {entry.id: entry for entry in table.services}
     for key, own in routes.items():
         entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
         pages = tuple(pages_of(state, state.services[key].view).items())
-        entry = with_labels(entry, tuple(own))
+        entry = _with_label(entry, tuple(own))
         entries[key] = replace(entry, pages=pages, hides_dotfiles=state.services[key].hides_dotfiles)
     return replace(
         table,
@@ -60,28 +49,6 @@ def with_service_routes(
 @lru_cache(maxsize=2048)
 def _with_label(entry: ServiceEntry, routes: tuple[Route, ...]) -> ServiceEntry:
     return replace(entry, routes=format_routes(routes))
-
-
-@lru_cache(maxsize=2048)
-def _for_previous_release(entry: ServiceEntry, routes: tuple[Route, ...]) -> ServiceEntry:
-    """Spread the routes over the four fields that 0.8.0 reads. This goes when the gate is deleted."""
-    full = [route._replace(max_requests=0, deny=(), after="", eject=True) for route in routes]
-    basic = []
-    for route in full:
-        if route.protocol == "https":
-            basic.append(route._replace(**_BASIC, protocol="http", maintenance=True))
-        else:
-            basic.append(route._replace(**_BASIC))
-    basic_label = format_routes(route for route in basic if route.host != ANY_HOST)
-    full_label = format_routes(full)
-    has_limits = any(route.max_requests or route.deny for route in routes)
-    return replace(
-        entry,
-        routes=basic_label,
-        full_routes="" if full_label == basic_label else full_label,
-        no_ejection=tuple(route.address for route in routes if not route.eject),
-        limited_routes=format_routes(routes) if has_limits else "",
-    )
 
 
 def _endpoints(state: ClusterState, table: NetworkTable, routed: Iterable[str]) -> tuple[Endpoint, ...]:

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from swarmpy.model.network.tables import NetworkTable
 from swarmpy.model.objects import Network, Service
-from swarmpy.plan import levels
 from swarmpy.plan.network import tables
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
@@ -67,6 +66,5 @@ def _has_same_head(before: ClusterState, state: ClusterState, network: Network) 
         and before.cluster is state.cluster
         and (former.spec, former.vni) == (network.spec, network.vni)
         and before.standalones_in(network.id) is state.standalones_in(network.id)
-        and levels.gate_is_open(state)
         and not any(node.description.path_verdict for node in state.nodes.rows.values())
     )

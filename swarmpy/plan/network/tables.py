@@ -23,7 +23,6 @@ from swarmpy.model.network.tables import (
 )
 from swarmpy.model.network.tunnels import DEFAULT_MTU as DEFAULT_TUNNEL_MTU
 from swarmpy.model.objects import ADOPTED_LABEL, Network, Node, Service, Task
-from swarmpy.plan import levels
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.allocator.ports import has_routes
 from swarmpy.plan.network import target_ports
@@ -104,7 +103,6 @@ def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
     network_ids: set[str] = set()
     ingress_affected = old.nodes is not new.nodes  # every node is on the ingress network
     ingress_affected |= bool(old.cluster and new.cluster and old.cluster.spec != new.cluster.spec)
-    ingress_affected |= levels.gate_is_open(old) != levels.gate_is_open(new)
     for key in changed_ids(old.services, new.services):
         before = old.services.get(key)
         after = new.services.get(key)
