@@ -23,7 +23,7 @@ async def hand_over(leader: LeaderClient, node_id: str) -> None:
         except RemoteError as error:
             if error.code == FailedPrecondition.__name__:
                 raise FailedPrecondition(error.message) from None
-            if error.code not in ("NotLeader", "Unavailable"):  # as from a leader of the previous release
+            if error.code not in ("NotLeader", "Unavailable"):
                 return
         except TransportError:
             pass

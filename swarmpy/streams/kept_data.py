@@ -18,7 +18,6 @@ from swarmpy.model.objects import Node, Snapshot, SnapshotScope, VolumeSnapshot
 from swarmpy.model.snapshots import is_path
 from swarmpy.model.storage import bound_path
 from swarmpy.model.streams import snapshots as ss
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases import history, local_copies
 from swarmpy.plan.volumes import saved
 from swarmpy.plan.volumes.saved import Key
@@ -71,9 +70,7 @@ async def keep(
     """Take a snapshot. One before a release has only its local copies on return."""
     state = await control.read_state()
     key = derive_id("snapshot", state.version, *scope.tags, *(node_id for _, node_id in scope.volumes))
-    run = Snapshot(id=key, scope=scope, requested_at=state.at)
-    if gate_is_open(state):
-        run = replace(run, required=tuple(sorted(required)))
+    run = Snapshot(id=key, scope=scope, requested_at=state.at, required=tuple(sorted(required)))
     warnings: tuple[str, ...] = ()
     try:
         async with asyncio.timeout(timeout):

@@ -36,5 +36,5 @@ def _may_have_used(vips: Set[str]) -> bool:
     try:
         keys = [key for name in USED_SETS for key in fingerprint.read_keys(TABLE.split()[1], name)]
     except NetlinkError:
-        return True  # a ruleset of 0.8.0, or one of iptables, has no such set
+        return True  # a ruleset of iptables, or one that an old release left, has no such set
     return any(str(ip_address(key)) in vips for key in keys)

@@ -92,7 +92,7 @@ class Series(msgspec.Struct, array_like=True):
     """Like `requests`, a number for each tick, or empty if there were none."""
     latency: list[int] = []
     disk_peak: int = 0
-    """The largest single sample. The previous release ignores it."""
+    """The largest single sample."""
 
 
 class Period(msgspec.Struct):

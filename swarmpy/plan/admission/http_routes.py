@@ -13,7 +13,6 @@ from swarmpy.plan.allocator.attachments import PREDEFINED, uses_ingress
 from swarmpy.plan.canary.staging import runs_other_program
 from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.http_routes import pages
-from swarmpy.plan.levels import require_gate
 from swarmpy.plan.lookup.routes import cluster_settings, is_waiting, taken
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.slots import new_task
@@ -88,7 +87,6 @@ def check_settings(state: ClusterState, spec: SwarmSpec) -> None:
 
 def _check_dashboard(state: ClusterState, host: str) -> None:
     """Refuse a host that a service has, or is about to get."""
-    require_gate(state, "dashboards at an address")
     _require_ingress(state)
     for service in state.services:
         if any(route.host == host for route in (*service.view.routes, *service.requested.view.routes)):

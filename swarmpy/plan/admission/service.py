@@ -20,8 +20,6 @@ from swarmpy.model.errors import (
     Unimplemented,
 )
 from swarmpy.model.kinds import REGISTRY
-from swarmpy.model.labels import engine_options, lifecycle_hooks
-from swarmpy.model.labels.dependencies import OPTIONAL_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
@@ -382,25 +380,11 @@ def _validate(state: ClusterState, raw: dict[str, Any]) -> tuple[str, ServiceSpe
         )
     spec = service_view(text)
     validate.check(spec)
-    _check_gate(state, spec)
     autoscale.check_targets(spec)
     affinity.check_label(spec.labels)
     _check_files(state, spec)
     _check_mesh(state, spec)
     return text, spec
-
-
-def _check_gate(state: ClusterState, spec: ServiceSpec) -> None:
-    """Refuse the labels that a node of the previous release would ignore."""
-    labels = spec.task_template.container.labels
-    if not labels.keys().isdisjoint(lifecycle_hooks.LABELS):
-        require_gate(state, "post_start and pre_stop hooks")
-    for option in engine_options.options_of(labels):
-        require_gate(state, f"services with `{option.key}`")
-    if OPTIONAL_LABEL in spec.labels:
-        require_gate(state, "optional dependencies")
-    if spec.is_temporary:
-        require_gate(state, "runs of a service behind a profile")
 
 
 def _check_files(state: ClusterState, spec: ServiceSpec, hint: str = "") -> None:

@@ -23,7 +23,6 @@ from swarmpy.model.objects.tasks import WITHDRAWN_LABEL
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.volumes import missing
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -54,10 +53,10 @@ def report(now: int, state: ClusterState, command: ReportTasks) -> Admitted:
         if task is None or task.node_id != command.node:
             continue
         names = status.missing_volumes
-        files = status.kept_files[:MAX_KEPT_FILES] if gate_is_open(state) else ()
+        files = status.kept_files[:MAX_KEPT_FILES]
         files = tuple(path[:MAX_PATH_LENGTH] for path in files if path.isprintable())
         stored = replace(status, missing_volumes=(), kept_files=files)
-        if stored.hostname and not (gate_is_open(state) and is_engine_hostname(stored.hostname)):
+        if stored.hostname and not is_engine_hostname(stored.hostname):
             stored = replace(stored, hostname="")  # it becomes a DNS name
         updated = _transition(now, task, stored)
         if updated is not None:

@@ -7,7 +7,6 @@ new version. The result is stored on a task, because clients must know a service
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.route_probes import SUCCEED, passes
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.stacks import judged_with
 from swarmpy.plan.orchestrator.probes import PROBED_TASKS, ProbeOrder, proven_routes, serving_tasks
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED, UPDATING
@@ -20,7 +19,7 @@ MAX_WAIT = 15 * SECOND
 def awaited_probe(state: ClusterState, service: Service, started_at: int) -> ProbeOrder | None:
     """Return the probe that the service's update of `started_at` still waits for, if any."""
     tasks = list(state.tasks_of(service.id))
-    if not gate_is_open(state) or any(_is_of_update(task, started_at) for task in tasks):
+    if any(_is_of_update(task, started_at) for task in tasks):
         return None
     old = [task for task in serving_tasks(state, service) if _is_accepted(service, task)]
     passed = _passed_before_release(state, service)

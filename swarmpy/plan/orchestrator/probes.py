@@ -10,7 +10,6 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.limits import MAX_PROBES
 from swarmpy.model.objects import RouteFailure, RouteHealth, Service, Task
 from swarmpy.model.route_probes import is_turned_off, passes, probe_path
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.orchestrator.probe_history import last_to_pass
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -93,7 +92,7 @@ def record_failures(
     routes = [
         one for one in service.view.routes if one.address in statuses and not passes(statuses[one.address])
     ]
-    if not routes or not gate_is_open(state):
+    if not routes:
         return []
     stored = state.route_health.get(service.id) or RouteHealth(id=service.id)
     failures = {one.route: one for one in stored.failures}

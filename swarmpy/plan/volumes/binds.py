@@ -18,7 +18,6 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import BindContent, BindSource, Node, Service, Task
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan import constraints
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.nodes.status import has_same_address, is_reachable
 from swarmpy.plan.volumes import data
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, spreads_on_purpose
@@ -53,8 +52,7 @@ def pinned_paths(state: ClusterState, service: Service | None, task: Task) -> tu
     if not paths or service is None or affinity_of(state, service) == NONE:
         return ()
     free = {item.path for item in _records(state, paths) if item.content == "special"}
-    if gate_is_open(state):  # an older node would not create the folder
-        free.update(data.log_folders(task.view.container))
+    free.update(data.log_folders(task.view.container))
     return tuple(path for path in paths if path not in free)
 
 

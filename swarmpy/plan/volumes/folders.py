@@ -14,7 +14,6 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import BindSource, Volume
 from swarmpy.model.objects.volumes import FolderContent
 from swarmpy.model.streams.bind_sources import MAX_DATABASES, Source
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import requested_volume
 from swarmpy.state.changes import Change, Put
@@ -42,8 +41,6 @@ def is_new(volume: Volume) -> bool:
 
 def due(state: ClusterState) -> dict[str, list[str]]:
     """Return by node ID the folders to inspect: of new volumes, and of stacks with a new release."""
-    if not gate_is_open(state):
-        return {}
     releases: dict[str, int] = {}
     for run in state.snapshots:
         if run.scope and run.precedes_release:
@@ -84,7 +81,7 @@ def _content(path: str, source: Source) -> FolderContent:
 
 def is_stored(state: ClusterState, volume: Volume | None) -> bool:
     """Return whether snapshots read the folder that the volume is bound to, as they read a bind source."""
-    if volume is None or not volume.users or volume.unwritten or not gate_is_open(state):
+    if volume is None or not volume.users or volume.unwritten:
         return False
     path = path_of(volume)
     is_shared = volume.folder is not None and volume.folder.is_shared

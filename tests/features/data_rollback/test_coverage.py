@@ -24,7 +24,6 @@ from swarmpy.model.objects import (
 from swarmpy.model.storage import MAX_BIND_BYTES
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.model.streams.volumes import LocalVolume
-from swarmpy.plan import levels
 from swarmpy.plan.access.commands import check_rolled_back
 from swarmpy.plan.releases import coverage
 from swarmpy.plan.volumes import folders
@@ -126,7 +125,7 @@ def test_a_database_that_no_snapshot_reads_blocks_and_other_such_data_does_not()
     assert outcome(cluster(app, service("shop_files", remote)), lacking=["nfs"]) == {"uploads"}
 
 
-def test_folders_are_inspected_once_for_each_release_and_not_during_an_upgrade():
+def test_folders_are_inspected_once_for_each_release():
     h = cluster(
         service("shop_app", bind("/project/data"), mount("db", **BOUND)), service("blog_app", bind("/b"))
     )
@@ -135,8 +134,6 @@ def test_folders_are_inspected_once_for_each_release_and_not_during_an_upgrade()
     h.advance(1)
     h.put(Put(Snapshot(id="s", scope=SnapshotScope(reason="release", stack="shop"))))
     assert folders.due(h.state) == {NODE: ["/project/data", "/srv/db"]}
-    upgrading = replace(h.state.cluster, feature_level=levels.PREVIOUS_LEVEL)
-    assert not folders.due(h.state.with_changes([Put(upgrading)], at=h.now))
     h.submit(c.ReportFolders(sources={NODE: {"/srv/db": None, "/project/data": SQLITE}}))
     assert not folders.due(h.state)
 

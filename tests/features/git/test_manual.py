@@ -10,7 +10,7 @@ from swarmpy.features.git.plan import deployment, manual, status
 from swarmpy.features.stacks.plan.deploy import Stack
 from swarmpy.features.stacks.plan.releases import steps
 from swarmpy.features.stacks.plan.settings import stored
-from swarmpy.features.stacks.plan.settings.deployment import listed, with_flags
+from swarmpy.features.stacks.plan.settings.deployment import listed
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.labels import ROUTES_LABEL, cron, dependencies
@@ -169,8 +169,6 @@ def test_an_upgrade_turns_stored_routes_and_overrides_into_settings(commits_mean
         h.push(*files(1))
     assert not h.state.stack_settings.rows
     assert not any(release.settings for release in h.releases)
-    with pytest.raises(FailedPrecondition, match="on every node"):
-        with_flags(h.state, "s", ["web=new.test"], [])
 
     before = ({one.id: one.spec for one in h.state.services}, {task.id for task in h.state.tasks})
     h.put(Put(replace(h.state.cluster, feature_level=FEATURE_LEVEL)))

@@ -6,8 +6,7 @@ from msgspec.structs import replace
 from swarmpy.features.git.plan import admission, status, tags
 from swarmpy.features.git.plan.remotes import Listing
 from swarmpy.model import commands as c
-from swarmpy.model.errors import FailedPrecondition
-from swarmpy.plan.levels import FEATURE_LEVEL, PREVIOUS_LEVEL
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.sim.fakes.git import SimGit
 from swarmpy.state.changes import Put
 from tests.features.git.followed_stack import FOLLOW, HTTPS
@@ -86,14 +85,6 @@ def test_previews_still_follow_branches():
     h = following("v*")
     poll(h, "v1", "feature/tag", **{"feature/cart": "a"})
     assert list(h.previews()) == ["feature/cart"]
-
-
-def test_tags_wait_for_the_upgrade():
-    h = Harness()
-    h.put(Put(replace(h.state.cluster, feature_level=PREVIOUS_LEVEL)))
-    settings = replace(SETTINGS, branch="v*", follows_tags=True)
-    with pytest.raises(FailedPrecondition, match="follow tags need"):
-        h.submit(c.FollowStack(stack="s", repository=REPOSITORY, settings=settings))
 
 
 async def test_kind_of_ref_is_fixed_when_following_begins(rig, monkeypatch):

@@ -1,11 +1,8 @@
 """Keys that a commit may not have, or only with a grant."""
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.plan.access.view import redact_spec
-from swarmpy.plan.levels import PREVIOUS_LEVEL
-from swarmpy.state.changes import Put
 from tests.features.git.commits import commits
 
 __all__ = ["commits"]
@@ -52,12 +49,3 @@ def test_a_viewer_sees_no_hook(commits):
     commits.push(f"{PLAIN}    post_start: [{{command: login hunter2}}]\n")
     [service] = commits.state.services
     assert ("hunter2" in service.spec, "hunter2" in redact_spec(service.spec)) == (True, False)
-
-
-@pytest.mark.parametrize("line", ["pre_stop: [{command: a}]", "domainname: a.test"])
-def test_what_an_older_node_would_ignore_waits_for_the_upgrade(commits, line):
-    commits.push(PLAIN)
-    node = next(iter(commits.state.nodes))
-    old = replace(node, description=replace(node.description, feature_level=PREVIOUS_LEVEL))
-    commits.put(Put(old), Put(replace(commits.state.cluster, feature_level=PREVIOUS_LEVEL)))
-    assert "on every node" in commits.push(f"{PLAIN}    {line}\n", "failed")

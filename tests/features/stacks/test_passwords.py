@@ -1,13 +1,10 @@
 """A database's changed password is a risk until it is confirmed or reverted."""
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import passwords
 from swarmpy.model.commands import ConfirmPassword, UpdateService
-from swarmpy.plan.levels import PREVIOUS_LEVEL
 from swarmpy.plan.problem_types import Facts
-from swarmpy.state.changes import Put
 from tests.features.stacks.harness import StackHarness, file, service
 
 
@@ -70,14 +67,3 @@ def test_a_client_with_the_same_variable_has_no_risk():
     deploy(h, "a", target="/uploads")
     deploy(h, "b", target="/uploads")
     assert risks(h) == []
-
-
-def test_nothing_is_stored_during_an_upgrade():
-    h = StackHarness()
-    deploy(h, "a")
-    h.put(Put(replace(h.state.cluster, feature_level=PREVIOUS_LEVEL)))
-    stored = h.state.service_named("db")
-    h.submit(
-        UpdateService(service=stored.id, version=0, spec=stored.spec.replace("PASSWORD=a", "PASSWORD=b"))
-    )
-    assert h.state.service_named("db").initial_passwords is None

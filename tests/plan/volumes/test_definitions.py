@@ -12,7 +12,7 @@ from swarmpy.plan.agent.tasks.model import Container, Create, Remove, WorkerStat
 from swarmpy.plan.agent.tasks.reconcile import plan
 from swarmpy.state.changes import Put
 from tests.plan.agent.task_harness import NODE, assigned, local
-from tests.plan.volumes.harness import START_FIRST, SharingHarness, VolumeHarness, mount, stateful
+from tests.plan.volumes.harness import START_FIRST, SharingHarness, mount, stateful
 
 OLD, NEW = (mount(type="nfs", o="addr=nas,password=hunter2", device=path) for path in (":/old", ":/new"))
 OLD_FOLDER, NEW_FOLDER = (mount(type="none", o="bind", device=path) for path in ("/srv/old", "/srv/new"))
@@ -120,10 +120,3 @@ def test_old_definition_on_an_idle_node_is_no_cause_for_a_warning():
     for replicas, volume in ((3, OLD), (1, OLD), (1, NEW)):
         cluster.deploy(stateful(replicas=replicas, mounts=[volume]))
     assert cluster.deploy(stateful(mounts=[NEW], image="app:2")) == ()
-
-
-def test_change_waits_for_the_upgrade_because_an_older_node_would_ignore_it():
-    cluster = VolumeHarness()
-    cluster.deploy(stateful(mounts=[OLD]))
-    with pytest.raises(FailedPrecondition, match="on every node"):
-        cluster.deploy(stateful(mounts=[NEW]))

@@ -10,12 +10,10 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import ROUTES_LABEL, checkpoints
 from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.plan.levels import PREVIOUS_LEVEL
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.problems.risks import RISKS
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from swarmpy.plan.volumes.mounts import tasks_using
-from swarmpy.state.changes import Put
 from tests.features.rules import RULES
 from tests.plan.harness import spec
 from tests.plan.problems.harness import facts_of
@@ -189,13 +187,10 @@ def test_second_task_is_admitted_if_the_data_is_dispensable(reason):
     assert len(cluster.where()) == 2
 
 
-@pytest.mark.parametrize("is_upgraded", [True, False])
-def test_release_names_the_keys_that_it_keeps(cluster, is_upgraded):
+def test_release_names_the_keys_that_it_keeps(cluster):
     cluster.deploy(cache(2))
-    if not is_upgraded:
-        cluster.put(Put(replace(cluster.state.cluster, feature_level=PREVIOUS_LEVEL)))
     [task] = cluster.slots()
     status = replace(task.status, kept_files=("/data/app.key",))
     cluster.submit(c.ReportTasks(node=task.node_id, statuses=((task.id, status),)))
     warnings = deployment_warnings(cluster.state, cluster.service("db"))
-    assert ["keeps /data/app.key, although" in text for text in warnings] == [True] * is_upgraded
+    assert ["keeps /data/app.key, although" in text for text in warnings] == [True]

@@ -14,7 +14,6 @@ from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model.ids import derive_id
 from swarmpy.model.objects import Checkpoint, Release, Snapshot, SnapshotScope, VolumeRestore, VolumeSnapshot
 from swarmpy.model.streams.checkpoints import Step
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup import needs
 from swarmpy.plan.releases import data, history, local_copies
 from swarmpy.plan.volumes.saved import Key, data_of
@@ -35,12 +34,7 @@ def _included(state: ClusterState, checkpoint: Checkpoint) -> list[str]:
 
 def queue(now: int, state: ClusterState, checkpoint: Checkpoint) -> list[Change]:
     """Return the changes that have a complete copy stored, if that is due."""
-    if (
-        not checkpoint.has_copy
-        or checkpoint.has_snapshot
-        or not settings_of(state)
-        or not gate_is_open(state)
-    ):
+    if not checkpoint.has_copy or checkpoint.has_snapshot or not settings_of(state):
         return []
     queued = Put(replace(checkpoint, has_snapshot=True), "its copy is stored")
     keys = tuple((name, checkpoint.node_id) for name in _included(state, checkpoint))

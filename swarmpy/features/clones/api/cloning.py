@@ -33,7 +33,6 @@ from swarmpy.model.specs import SECOND, service_view
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.access.specs import check_stack
-from swarmpy.plan.levels import require_gate
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.saved import short_time
@@ -77,7 +76,6 @@ class Cloning:
         state = await self._control.read_state()
         if self._user is not None:
             check_stack(self._user, self._target, f"stack {self._target}")
-        require_gate(state, "clones")
         check_idle(state, self._source)
         params = self._params
         only_lifts = params.no_isolation and not (params.routes or self._has_time)

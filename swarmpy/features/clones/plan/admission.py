@@ -114,4 +114,4 @@ def notes(_now: int, state: ClusterState, service: Service) -> Iterator[str]:
         )
 
 
-COMMANDS = (Declaration(c.StartClone, Compound(_start), Permission.OWN_STACK, gated="clones", audit=ROUTINE),)
+COMMANDS = (Declaration(c.StartClone, Compound(_start), Permission.OWN_STACK, audit=ROUTINE),)

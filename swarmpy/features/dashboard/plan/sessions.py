@@ -58,7 +58,7 @@ def _sign_out(_now: int, state: ClusterState, command: c.SignOut) -> Admitted:
 
 
 COMMANDS = (
-    Declaration(c.SignIn, _sign_in, gated="sessions of the dashboard"),
-    Declaration(c.RenewSession, _renew, gated="sessions of the dashboard", audit=ROUTINE),
-    Declaration(c.SignOut, _sign_out, gated="sessions of the dashboard"),
+    Declaration(c.SignIn, _sign_in),
+    Declaration(c.RenewSession, _renew, audit=ROUTINE),
+    Declaration(c.SignOut, _sign_out),
 )

@@ -63,7 +63,6 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
             repository = replace(old.repository, **keys)
         return [Put(replace(old, repository=repository), "deploy key")], c.Result(id=old.id)
     settings.check(command.settings)
-    tags.check_gate(state, command.settings)
     has_other_routes = _store_settings(ledger, old, command)
     user = _deployer(state, old.id)
     new = replace(tags.with_settings(old, command.settings), repository=command.repository, user_id=user.id)
@@ -431,13 +430,7 @@ COMMANDS = (
     Declaration(c.ChangeVariables, _change_variables, Permission.OWN_FOLLOW, audit="stack variables changed"),
     Declaration(c.UnfollowStack, _unfollow),
     Declaration(c.RequestPoll, _request_poll, Permission.OWN_FOLLOW, audit=ROUTINE),
-    Declaration(
-        c.RequestRun,
-        _request_run,
-        Permission.OWN_FOLLOW,
-        gated="runs of a service behind a profile",
-        audit=ROUTINE,
-    ),
+    Declaration(c.RequestRun, _request_run, Permission.OWN_FOLLOW, audit=ROUTINE),
     Declaration(c.RecordPoll, _record_poll, audit=ROUTINE),
     Declaration(c.UpdateBuild, Compound(_update_build), audit=ROUTINE),
     Declaration(c.SettleBuilds, _settle, audit=ROUTINE),

@@ -9,17 +9,9 @@ from msgspec.structs import replace
 from swarmpy.features.git.plan.previews import MAX_BRANCH_LENGTH
 from swarmpy.features.git.plan.remotes import Listing
 from swarmpy.model.objects import Follow, FollowSettings
-from swarmpy.plan.levels import require_gate
-from swarmpy.state.cluster_state import ClusterState
 
 _WILDCARD = re.compile(r"[*?]|\[[^]]*]")
 _RELEASE = re.compile(r"\D*(\d+(?:\.\d+)*)(?:\+[\w.-]+)?", re.ASCII)
-
-
-def check_gate(state: ClusterState, settings: FollowSettings) -> None:
-    """Raise FailedPrecondition if an older node could not read the settings."""
-    if settings.follows_tags:
-        require_gate(state, "stacks that follow tags")
 
 
 def is_pattern(name: str) -> bool:

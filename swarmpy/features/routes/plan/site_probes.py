@@ -11,7 +11,6 @@ from swarmpy.features.routes.plan import failures
 from swarmpy.model.route_probes import passes
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.route_health import Report
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.orchestrator.probes import PROBED_TASKS, ProbeOrder, proven_routes, serving_tasks
 from swarmpy.state.cluster_state import ClusterState
@@ -54,7 +53,7 @@ class SiteProbes:
         """Return the probes that are due, by route address."""
         earlier = self.results
         self.results = {}
-        suspects = _suspects(state, reports) if gate_is_open(state) else set()
+        suspects = _suspects(state, reports)
         orders = {}
         for service, route in cluster_routes(state):
             if route.address not in suspects or route not in proven_routes(state, service):

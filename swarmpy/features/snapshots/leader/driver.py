@@ -131,10 +131,8 @@ class SnapshotDriver:
         activities: dict[str, str] = {}
         if run.attempts >= MAX_ATTEMPTS:
             run = replace(run, state="failed", errors=(f"the leader changed during {run.attempts} attempts",))
-        elif run.copied_at and not run.copy:  # no node holds the data from before the release
-            run = replace(
-                run, state="failed", errors=("the leader changed before its local copies were stored",)
-            )
+        elif run.precedes_release and not run.copy:  # no node holds the data from before the release
+            run = replace(run, state="failed", errors=("an upgrade of swarmpy interrupted it",))
         else:
             started_at = run.started_at if run.copied_at else self._clock.now()
             run = replace(run, state="running", started_at=started_at, attempts=run.attempts + 1)

@@ -25,7 +25,6 @@ from swarmpy.model.snapshots import (
     volume_directory,
 )
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes.saved import latest_stored
 
@@ -156,10 +155,12 @@ class Retention:
 
     async def _take(self, step: room.Step) -> None:
         """Record a loss before it happens, so that no interruption can keep it from being reported."""
-        run = replace(self._run, displaced=tuple(dict.fromkeys((*self._run.displaced, *step.unprotected))))
-        if gate_is_open(self._leader.state):
-            lost = tuple(dict.fromkeys((*run.lost, *step.lost)))
-            run = replace(run, lost=lost, made_room=run.made_room or step.is_for_upload)
+        run = replace(
+            self._run,
+            displaced=tuple(dict.fromkeys((*self._run.displaced, *step.unprotected))),
+            lost=tuple(dict.fromkeys((*self._run.lost, *step.lost))),
+            made_room=self._run.made_room or step.is_for_upload,
+        )
         if run != self._run:
             self._run = run
             await self._record(run)

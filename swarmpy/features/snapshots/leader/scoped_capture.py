@@ -237,8 +237,7 @@ class ScopedCapture(Capture):
                 keys = [(one.name, one.node_id) for one in statuses]
                 self._uncopied[keys[0]].reschedule(None)  # the group is in time
                 await self._settle(statuses, keys)
-                if self._run.copy:  # until the upgrade is complete, the nodes hold nothing and store at once
-                    return instant
+                return instant
             if not all(part.ended for part in parts):
                 await self._open()
                 await self._take_turn(locks, parts)
@@ -249,4 +248,4 @@ class ScopedCapture(Capture):
         status = VolumeSnapshot(name=name, node_id=part.node.id)
         if error := part.failed.get(name):
             return replace(status, error=error[: 2 * MAX_ERROR_LENGTH])
-        return replace(status, taken_at=instant, frozen_for=part.frozen_for, local=bool(self._run.copy))
+        return replace(status, taken_at=instant, frozen_for=part.frozen_for, local=True)

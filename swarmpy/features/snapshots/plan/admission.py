@@ -13,7 +13,6 @@ from swarmpy.model.objects import Snapshot, SnapshotPlacement, SnapshotSettings
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.volumes.saved import history
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -136,7 +135,7 @@ def _admit_start(now: int, state: ClusterState, command: c.StartSnapshot) -> Adm
         scope, warnings = scopes.narrowed(state, settings, snapshot.scope, snapshot.required)
         changes: list[Change] = []
         if scope.volumes and snapshot.id not in state.snapshots:
-            copy = now if snapshot.precedes_release and gate_is_open(state) else 0
+            copy = now if snapshot.precedes_release else 0
             changes.append(Put(replace(snapshot, scope=scope, copy=copy), "requested"))
         return changes, c.Result(id=snapshot.id if scope.volumes else "", warnings=warnings)
     for other in history(state):

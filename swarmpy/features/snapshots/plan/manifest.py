@@ -22,7 +22,6 @@ from swarmpy.model.snapshots import (
 )
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import EXCLUDED, Outcome
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import Key, volume_entries
 from swarmpy.state.cluster_state import ClusterState
@@ -186,9 +185,9 @@ def _status(
             directory=entry.directory,
             cost=entry.cost,
         )
-    if entry is not None and gate_is_open(state):
+    if entry is not None:
         status = replace(status, snapshot_id=entry.part.snapshot_id, stack=entry.part.stack)
-    if error and key in selection.volumes and gate_is_open(state):
+    if error and key in selection.volumes:
         status = replace(status, empty=selection.volumes[key].empty)
     if error or key in selection.excluded:
         status = replace(status, size=selection.sizes.get(key, status.size))

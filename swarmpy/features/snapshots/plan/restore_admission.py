@@ -18,7 +18,6 @@ from swarmpy.plan.admission.cluster import require_node
 from swarmpy.plan.admission.volume.commands import require_hold
 from swarmpy.plan.admission.volume.moves import MAX_TEXT
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volumes import binds, folders, replicas
 from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
@@ -176,8 +175,7 @@ def complete(now: int, state: ClusterState, command: ReportRestore) -> list[Chan
     old = _reported(state, command)
     restore = command.restore
     new = state.volume_on(restore.name, restore.target) or new_volume(state, restore.name, restore.target)
-    if gate_is_open(state):
-        new = replace(new, last_restore=PastRestore(at=now, taken_at=restore.taken_at))
+    new = replace(new, last_restore=PastRestore(at=now, taken_at=restore.taken_at))
     if is_path(new.name):
         return _complete_bind(state, old, new, restore.id)
     users = tuple(sorted({*old.users, *new.users}))

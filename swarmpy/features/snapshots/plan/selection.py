@@ -15,7 +15,6 @@ from swarmpy.model.objects import LeftOut, Snapshot, SnapshotSettings, VolumeSna
 from swarmpy.model.snapshots import is_path, is_volume_directory, volume_directory
 from swarmpy.model.streams.snapshots import EXCLUDED
 from swarmpy.model.streams.volumes import LocalVolume
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases.history import service_names
 from swarmpy.plan.volume_lifecycle.moves import next_tasks
 from swarmpy.plan.volumes import folders, replicas
@@ -81,7 +80,7 @@ def bound_folders(
     """Return by name the folders of those of a node's volumes that are stored as bind sources are."""
     bound = {one.name: storage.bound_path(one.options) for one in listing if one.driver == "local"}
     scope = run.scope if run else None
-    is_replaced = scope is not None and scope.reason == "replaced" and gate_is_open(state)
+    is_replaced = scope is not None and scope.reason == "replaced"
     return {
         name: path
         for name, path in bound.items()

@@ -24,7 +24,6 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Node
 from swarmpy.model.snapshots import RESTIC_ID, is_volume_directory
 from swarmpy.model.streams.snapshot_store import PATH, SHARE, File, Holding, Request
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.saved import is_restored
 from swarmpy.state.cluster_state import ClusterState
@@ -245,8 +244,7 @@ class Session:
             return replace(request, share=100, threshold=100)
         if not self._for_nodes and request.directory:  # pruning rewrites packs, also at the threshold
             return replace(request, share=100, threshold=(request.threshold + 100) // 2)
-        share = 2 * SHARE if gate_is_open(state) else SHARE
-        return replace(request, share=share, added=self._added[request.directory] + len(content))
+        return replace(request, share=2 * SHARE, added=self._added[request.directory] + len(content))
 
 
 def _is_intact(name: str, content: bytes) -> bool:

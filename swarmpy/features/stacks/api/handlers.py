@@ -38,7 +38,6 @@ from swarmpy.model.specs import (
 from swarmpy.model.warning_keys import MAX_KEYS, about, warning_key
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.roles import DEPLOY, READ
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from swarmpy.state.cluster_state import ClusterState
@@ -234,7 +233,7 @@ class StacksApi:
             atomic=params.atomic,
             variables=_variables(params),
             warnings=_warning_keys(state, params, steps),
-            project_folders=_project_folders(params) if gate_is_open(state) else (),
+            project_folders=_project_folders(params),
         )
         release = stored.attached(state, release, stack.settings)
         return await apply_as_release(self._context, state, release, steps, applied)

@@ -13,7 +13,6 @@ from swarmpy.model.errors import NotFound
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.objects import InitialPasswords, Service
 from swarmpy.plan.declaration import Admitted, Declaration, Permission
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.problem_types import Facts, Problem
 from swarmpy.plan.problems.risks import of_service
 from swarmpy.state.changes import Put
@@ -58,7 +57,7 @@ def remember(now: int, state: ClusterState, _command: c.AnyCommand, admitted: Ad
             continue
         new = change.item
         old = state.services.get(new.id)
-        if old is None or old.requested.spec == new.requested.spec or not gate_is_open(state):
+        if old is None or old.requested.spec == new.requested.spec:
             continue
         before = _digests(state, old)
         if not before or before == _digests(state.with_changes(changes, at=now), new):
@@ -107,11 +106,5 @@ def _confirm(_now: int, state: ClusterState, command: c.ConfirmPassword) -> Admi
 
 
 COMMANDS = (
-    Declaration(
-        c.ConfirmPassword,
-        _confirm,
-        Permission.OWN_SERVICE,
-        gated="confirmations of passwords",
-        audit="database password confirmed",
-    ),
+    Declaration(c.ConfirmPassword, _confirm, Permission.OWN_SERVICE, audit="database password confirmed"),
 )

@@ -267,5 +267,5 @@ COMMANDS = (
     Declaration(ForgetVolume, _admit_forget, Permission.OWN_VOLUME, audit=ROUTINE),
     Declaration(ReportSurvey, _admit_survey, audit=ROUTINE),
     Declaration(ReportBindSources, _admit_bind_survey, audit=ROUTINE),
-    Declaration(ReportFolders, _admit_folders, gated="inspections of folders", audit=ROUTINE),
+    Declaration(ReportFolders, _admit_folders, audit=ROUTINE),
 )

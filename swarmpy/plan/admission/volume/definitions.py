@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import canary
 from swarmpy.model.objects import Service, Task, Volume
-from swarmpy.plan.levels import require_gate
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import SlotKey, new_task, spec_parts
 from swarmpy.plan.volumes import definitions
@@ -31,7 +30,6 @@ def check(state: ClusterState, old: Service | None, new: Service) -> None:
                 f"{problem}, and only a local volume with a device can get another device without losing "
                 "data: keep its definition, or give the new one another name"
             )
-        require_gate(state, "new options for a volume that exists")
         tasks = list(definitions.tasks_in_the_way(state, wanted, record.node_id))
         if obstacle := _obstacle(state, new, tasks, wanted):
             raise FailedPrecondition(

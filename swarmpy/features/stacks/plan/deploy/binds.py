@@ -20,7 +20,6 @@ from swarmpy.model import storage
 from swarmpy.model.project_mounts import below
 from swarmpy.model.specs import Mount, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.model.streams.bind_sources import Source
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.volumes.data import log_mounts
 from swarmpy.state.cluster_state import ClusterState
@@ -73,8 +72,7 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
                 note = delivery.replace_mount(spec, mount.target, bind)
                 if not is_delivered(state.service_named(name), mount.target):
                     notes.append(note)
-        if gate_is_open(state):  # an older node would not create the folder
-            _leave_out_logs(service, services)
+        _leave_out_logs(service, services)
         placement = service.place()
         placements[name] = replace(placement, notes=(*notes, *placement.notes))
         if placement.constraints:

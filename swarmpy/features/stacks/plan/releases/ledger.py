@@ -12,7 +12,6 @@ from swarmpy.model.kinds import NETWORK
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.plan.diagnostics import earlier_failures, failing_sites, release_outcome
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import data, history, specs
 from swarmpy.state.changes import Change, Put
@@ -61,7 +60,7 @@ class Ledger:
         if (finished := run_once.finished_services(self.state, last)) is not None:
             last = self.put(replace(last, finished=finished))
         waiting, changes = held.survey(self.state, last)
-        if waiting and gate_is_open(self.state):
+        if waiting:
             self.apply(changes)
             last = self.put(replace(last, held=waiting))
         if last.site_failure and failing_sites.has_recovered(self.state, last):
@@ -100,7 +99,7 @@ class Ledger:
         ended = replace(release, state=verdict.state, reason=reason, failed=verdict.failed)
         if verdict.state == "failed":
             ended = replace(ended, started_nothing=not self._may_have_started(release))
-        elif gate_is_open(self.state):
+        else:
             ended = replace(ended, site_failure=failing_sites.of_release(self.state, release))
         ended = self.put(replace(ended, steps=b"", ended_at=self.now))
         if retention.is_empty(self.state, ended):

@@ -11,7 +11,6 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Release, RouteCheck, Service
 from swarmpy.model.specs import service_view
 from swarmpy.plan.diagnostics import release_outcome
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.volumes.mounts import record_of
@@ -54,7 +53,7 @@ def _keep_last_number(state: ClusterState, stack: str) -> list[Change]:
     """
     cluster = state.cluster
     releases = history.releases_of(state, stack)
-    if cluster is None or cluster.snapshots is None or not releases or not gate_is_open(state):
+    if cluster is None or cluster.snapshots is None or not releases:
         return []
     kept = {spec.id: spec for one in releases for spec in history.specs_of(state, one).values()}.values()
     has_data = (

@@ -11,7 +11,6 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import routes
 from swarmpy.model.objects import StackSettings
 from swarmpy.model.specs import ServiceSpec, service_view
-from swarmpy.plan.levels import require_gate
 from swarmpy.plan.lookup.routes import taken
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.releases import route_protection
@@ -44,7 +43,6 @@ def with_flags(
     addresses = set(map(changes.address_to_remove, removed))
     if not given and not addresses:
         return settings
-    require_gate(state, "--route and --route-rm")
     running = specs.running_specs(state, stack)
     known = {*settings.routes, *settings.protections}
     known.update(route.address for spec in running.values() for route in spec.routes)
