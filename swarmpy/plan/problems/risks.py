@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Service
+from swarmpy.model.versions import version_key
 from swarmpy.plan.allocator import addresses, pools
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.network.tables import cluster_wide_networks
@@ -70,7 +71,8 @@ def mixed_versions(facts: Facts) -> Iterator[Problem]:
         if version := node.description.swarmpy_version:
             names.setdefault(version, []).append(node.hostname)
     if len(names) > 1:
-        detail = "; ".join(f"{version} on {listed(names[version])}" for version in sorted(names))
+        versions = sorted(names, key=version_key)
+        detail = "; ".join(f"{version} on {listed(names[version])}" for version in versions)
         fix = "run 'swarmpy node upgrade --all' with the newest version"
         yield of_cluster("versions", "warning", "Mixed versions", detail, fix)
 

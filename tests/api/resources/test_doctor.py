@@ -75,14 +75,14 @@ async def test_nodes_report_their_clocks_and_findings(rig, doctor):
 async def test_nodes_that_are_down_or_silent_and_their_versions_are_named(rig):
     first, second, down = rig.control.current.nodes
     rig.control.evolve([
-        Put(replace(first, description=replace(first.description, swarmpy_version="0.8.0"))),
-        Put(replace(second, description=replace(second.description, swarmpy_version="0.7.0"))),
+        Put(replace(first, description=replace(first.description, swarmpy_version="0.10.0"))),
+        Put(replace(second, description=replace(second.description, swarmpy_version="0.9.0"))),
         Put(replace(down, status=replace(down.status, state=NodeState.DOWN))),
     ])  # fmt: skip
     findings = (await rig.call("GET", "/swarmpy/v1/doctor"))[1]["findings"]
     unchecked = [item["detail"] for item in findings if item["kind"] == "unchecked"]
     assert ("not reachable" in unchecked[0], unchecked[-1]) == (True, "the node is down")
-    assert "0.7.0 on host2; 0.8.0 on host1" in next(
+    assert "0.9.0 on host2; 0.10.0 on host1" in next(
         item["detail"] for item in findings if item["kind"] == "versions"
     )
 

@@ -8,6 +8,7 @@ from swarmpy import __version__
 from swarmpy.cli.format.output import align_columns, echo_lines, echo_verbatim, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
+from swarmpy.model.versions import version_key
 lazy from swarmpy.cli.format.template import Template
 lazy from swarmpy.gotemplate.values import go_json
 
@@ -79,7 +80,8 @@ def _lines(found: Versions) -> list[str]:
         for node in found["Nodes"]:
             hosts[node[key]].append(node["Hostname"])
         if len(hosts) > 1:
-            sections["Cluster"] += [[f" {title} {one}:", ", ".join(hosts[one])] for one in sorted(hosts)]
+            versions = sorted(hosts, key=version_key)
+            sections["Cluster"] += [[f" {title} {one}:", ", ".join(hosts[one])] for one in versions]
     lines: list[str] = []
     for part, rows in sections.items():
         if rows:

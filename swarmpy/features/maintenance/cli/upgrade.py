@@ -14,11 +14,12 @@ from swarmpy.client.api import Client
 from swarmpy.features.maintenance.cli.machine import Machine
 from swarmpy.features.maintenance.cli.rollout import Rollout, rollout
 from swarmpy.features.maintenance.plan import downtime, order, pins
-from swarmpy.features.maintenance.plan.cluster import Cluster, Node, version_key
+from swarmpy.features.maintenance.plan.cluster import Cluster, Node
 from swarmpy.host import wheel
 from swarmpy.host.changes import InstallError
 from swarmpy.host.installation import SHUTDOWN_UNIT, UNIT
 from swarmpy.host.versions import PREVIOUS_RELEASE
+from swarmpy.model.versions import version_key
 
 MIN_START_TIME = 20.0
 """Seconds for a new daemon to become Ready. The old one must be back within the leader's grace of 30 s."""

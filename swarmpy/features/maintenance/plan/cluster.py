@@ -1,6 +1,5 @@
 """The cluster as the commands see it, read from `/swarmpy/v1/summary`."""
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -91,8 +90,3 @@ def from_summary(summary: Json) -> Cluster:
         if not row["job"]
     }
     return Cluster(summary["at"], nodes, services)
-
-
-def version_key(version: str) -> tuple[int, ...]:
-    """Return a key that orders versions."""
-    return tuple(map(int, re.findall(r"[0-9]+", version)[:3]))

@@ -5,8 +5,8 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from swarmpy.features.maintenance.plan.cluster import version_key
 from swarmpy.features.maintenance.plan.order import Refusal
+from swarmpy.model.versions import version_key
 
 OTHER_SOURCE = "other-source"
 

@@ -1,0 +1,8 @@
+"""The order of version numbers, in which 0.10.0 follows 0.9.0."""
+
+import re
+
+
+def version_key(version: str) -> tuple[int, ...]:
+    """Return a key that orders versions."""
+    return tuple(map(int, re.findall(r"[0-9]{1,9}", version)[:3]))
