@@ -4,11 +4,12 @@
 #   make test-quick     lint and the fast tests; needs only .venv, and neither root nor a Docker Engine
 #   make test           what CI runs: adds the docs, the kernel, the simulator and a real cluster
 #                       PARTS=lint, unit or lab runs one part of it
-#   make test-full      adds the long cases
+#   make test-full      the long cases, which CI leaves out; SHARD=1 to SHARD=8 runs one eighth of them
+#   make test-campaign  the simulator's long runs
 #   make test-engines   the Engine contracts and real-cluster cases on newer Docker Engines; newer CLIs and HAProxy
 #   make test-vagrant   `vagrant up` with three virtual machines on libvirt
 #   make test-replication  PostgreSQL and Django on replicated volumes, on three nodes with their own kernels
-#   make release-check  what a release needs beyond `make test`, in about two hours; it can resume
+#   make release-check  what a release needs beyond `make test`, the long cases among it; it can resume
 #                       STEPS=NAME runs one of its steps, or another named suite
 #   make dist           the source archive and the wheel in dist/, once the wheel has run a service (needs root)
 #   make docs           the manual as a site in build/site; fails on a broken link or anchor
@@ -19,7 +20,7 @@ SHELL := /bin/bash
 BIN := .venv/bin
 SETUP = PYTHON="$(PYTHON)" tools/setup.sh
 .DEFAULT_GOAL := help
-.PHONY: help setup lint test-quick test test-full test-engines test-vagrant test-replication release-check dist docs demo clean
+.PHONY: help setup lint test-quick test test-full test-campaign test-engines test-vagrant test-replication release-check dist docs demo clean
 
 # Decides the order of the tests and Python's string hashing.
 SEED ?= 1
@@ -59,9 +60,15 @@ test:
 	@$(SETUP) $(suite_needs)
 	@$(call suite, and not full)
 
+test-full: PARTS = unit lab
+test-full: PYTEST += $(SHARD:%=--shard=%)
 test-full:
-	@$(SETUP) $(suite_needs)
-	@$(call suite,)
+	@$(SETUP) test
+	@$(call suite, and full and not campaign)
+
+test-campaign:
+	@$(SETUP) python
+	@$(PYTEST) $(PARALLEL) -m campaign
 
 test-engines:
 	@$(SETUP) test

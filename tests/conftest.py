@@ -16,6 +16,7 @@ pytest_plugins = [
     "tests.plugins.prerequisites",
     "tests.plugins.resume",
     "tests.plugins.scheduling",
+    "tests.plugins.shards",
 ]
 
 # A failed assertion in these support modules shows its values, as one in a test module does.

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.conventions import ROOT
+from tests.plugins.shards import SHARDS
 from tests.release_inputs import Tree
 
 
@@ -46,10 +47,6 @@ FAULTS = (
 )
 
 
-def _pytest(*files: str, keyword: str = "") -> Step:
-    return Step((*PYTHON, "pytest", "-p", "no:randomly", RESUME, *files, "-k", keyword), files)
-
-
 def _faults(*options: str) -> Step:
     """Not with `--remaining`, which would leave out a case that has failed."""
     return Step((*PYTHON, "tests.faults", "--rounds", "1", *options), ("tests/faults/__main__.py",))
@@ -61,20 +58,13 @@ WITHOUT_PURE_LAYERS = "TESTFLAGS=" + " ".join(
 """These layers do not depend on the system."""
 STEPS = {
     "seeds": Step((*PYTHON, "tests.sim.campaign", "--seeds", "10..309"), ("tests/sim/campaign.py",)),
-    "upgrade": _pytest(
-        "tests/upgrade/test_live_features.py",
-        "tests/upgrade/test_live_followed.py",
-        "tests/upgrade/test_live_stacks.py",
-        "tests/upgrade/test_live_upgrade.py",
-    ),
-    "restore": _pytest("tests/e2e/test_snapshot_restore.py", keyword="advice"),
     "faults": _faults("--only", *FAULTS),
     "newest-engine": Step(
         (*MAKE, "test-engines", "SWARMPY_ENGINE_SUITES=sid", f"TESTFLAGS={RESUME}"),
         (*SUITE, "tests/engines.py"),
     ),
     "faults-all": _faults(),
-    "test-full": Step((*MAKE, "test-full", f"TESTFLAGS={RESUME}"), ("*",), checks_documentation=True),
+    "test-campaign": Step((*MAKE, "test-campaign", f"TESTFLAGS={RESUME}"), SUITE),
     "test-engines": Step((*MAKE, "test-engines", f"TESTFLAGS={RESUME}"), (*SUITE, "tests/engines.py")),
     "debian13": Step((*PYTHON, "tests.debian_root", "trixie", "test", WITHOUT_PURE_LAYERS), SUITE),
     "keepalived": Step(
@@ -83,6 +73,10 @@ STEPS = {
     "qemu": Step((*PYTHON, "tests.qemu"), ("tests/qemu/__main__.py",)),
     "qemu-debian13": Step((*PYTHON, "tests.qemu", "--debian13"), ("tests/qemu/__main__.py",)),
 }
+for _shard in SHARDS:
+    STEPS[f"shard-{_shard}"] = Step(
+        (*MAKE, "test-full", f"SHARD={_shard}", f"TESTFLAGS={RESUME}"), SUITE, checks_documentation=True
+    )
 # Each cluster is a step, so that a failure or an interruption loses only that one.
 for _file in sorted(ROOT.glob("tests/replication/*cases.py")):
     _path = str(_file.relative_to(ROOT))
@@ -97,11 +91,10 @@ for _name in ("lab", "production", "maintenance"):
 
 RELEASE = {
     "seeds": 3,
-    "upgrade": 15,
-    "restore": 2,
     "faults": 6,
     "replication-upgrade": 11,
     "replication-storage": 12,
+    **{f"shard-{shard}": 20 for shard in SHARDS},
     "newest-engine": 27,
     "replication-readme": 41,
 }

@@ -1,5 +1,6 @@
 """What `make release-check` runs, remembers and reports."""
 
+import re
 import subprocess
 
 import pytest
@@ -41,8 +42,8 @@ def commit(root):
     return subprocess.check_output([*git, "describe", "--always"], text=True).strip()
 
 
-def test_the_release_fits_two_hours_with_a_margin_and_names_what_exists():
-    assert sum(RELEASE.values()) <= 120
+def test_the_release_fits_two_hours_besides_the_shards_and_names_what_exists():
+    assert sum(minutes for name, minutes in RELEASE.items() if not name.startswith("shard-")) <= 120
     assert RELEASE.keys() <= STEPS.keys()
     assert set(FAULTS) <= CASES.keys()
     assert [path for step in STEPS.values() for path in step.tests if not any(ROOT.glob(path))] == []
@@ -50,8 +51,9 @@ def test_the_release_fits_two_hours_with_a_margin_and_names_what_exists():
 
 def test_the_manual_names_every_step_and_has_the_same_minutes():
     page = (ROOT / "docs/reference/testing.md").read_text()
-    assert [name for name in STEPS if f"`{name}`" not in page] == []
-    assert [name for name, minutes in RELEASE.items() if f"| `{name}` | {minutes}" not in page] == []
+    shown = {name: re.sub(r"^shard-\d$", "shard-N", name) for name in STEPS}
+    assert [name for name in STEPS if f"`{shown[name]}`" not in page] == []
+    assert [name for name, minutes in RELEASE.items() if f"| `{shown[name]}` | {minutes}" not in page] == []
 
 
 def test_the_last_line_says_whether_all_passed_on_one_commit(root, capsys):

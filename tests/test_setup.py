@@ -140,3 +140,13 @@ def test_another_operating_system_is_told_that_linux_is_needed(make, target):
     assert status != 0
     assert output.startswith("setup: swarmpy needs Linux, and this is Darwin.")
     assert "Python" not in output
+
+
+def test_a_shard_runs_its_long_cases_with_and_without_a_lab(make):
+    _, output = make("test-full", "SHARD=3")
+    runs = [line for line in output.splitlines() if line.startswith("ran: python -m pytest")]
+    assert [line.rpartition(" -m ")[2] for line in runs] == [
+        "not lab and full and not campaign",
+        "lab and full and not campaign",
+    ]
+    assert all("--shard=3" in line for line in runs)
