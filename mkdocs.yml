@@ -147,6 +147,7 @@ nav:
           - docs/design/security.md
           - docs/design/problems.md
           - docs/design/maintenance.md
+          - docs/design/migrations.md
           - docs/design/one-off.md
           - docs/design/dashboard.md
           - docs/design/charts.md

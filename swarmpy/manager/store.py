@@ -6,10 +6,11 @@ import asyncio
 from collections.abc import Callable
 
 from swarmpy import __version__
+from swarmpy.migrations.state import Converted, advance, convert
 from swarmpy.model import codec
 from swarmpy.ports import SnapshotData, UnreadableEntryError
-from swarmpy.state.changes import Batch
-from swarmpy.state.cluster_state import ClusterState, apply
+from swarmpy.state.changes import Batch, Put
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.serialization import load, save
 
 NEWER_VERSION_HINT = f"it was written by a newer swarmpy than {__version__}; upgrade this node"
@@ -22,10 +23,20 @@ class Store:
     """`StateMachine` implementation over the immutable `ClusterState`."""
 
     def __init__(self) -> None:
-        self.state = ClusterState()
+        self._converted = convert(ClusterState())
         self._last_encoded: tuple[bytes, Batch] | None = None
         self._watchers: list[Watcher] = []
         self._change_event: asyncio.Event = asyncio.Event()
+
+    @property
+    def state(self) -> ClusterState:
+        """The cluster state in today's format, whichever release wrote the log."""
+        return self._converted.state
+
+    @property
+    def conversions(self) -> tuple[Put, ...]:
+        """The changes that `state` includes, and that the log still lacks."""
+        return self._converted.changes
 
     def encode_entry(self, batch: Batch) -> bytes:
         """Encode a batch as a Raft entry.
@@ -42,7 +53,6 @@ class Store:
 
         A rejected entry changes nothing on any replica. Raises UnreadableEntryError.
         """
-        before = self.state
         cached = self._last_encoded
         self._last_encoded = None
         try:
@@ -51,16 +61,16 @@ class Store:
             raise UnreadableEntryError(
                 f"this manager cannot read Raft entry {index}: {NEWER_VERSION_HINT} ({error})"
             ) from None
-        self.state, accepted = apply(before, batch, index)
+        converted, accepted = advance(self._converted, batch, index)
         if accepted:
-            self._notify(before)
+            self._install(converted)
         return accepted
 
     def save(self) -> Callable[[], SnapshotData]:
         """Capture the current state and return a function that encodes it. The captured state is
         immutable.
         """
-        state = self.state
+        state = self._converted.stored
         return lambda: save(state)
 
     def load(self, snapshot: SnapshotData) -> Callable[[], None]:
@@ -71,13 +81,8 @@ class Store:
             raise ValueError(
                 f"this manager cannot read its snapshot: {NEWER_VERSION_HINT} ({error})"
             ) from None
-
-        def install() -> None:
-            before = self.state
-            self.state = state
-            self._notify(before)
-
-        return install
+        converted = convert(state)
+        return lambda: self._install(converted)
 
     def watch(self, watcher: Watcher) -> Callable[[], None]:
         """Call `watcher` after each change. Return a function that unsubscribes it."""
@@ -94,7 +99,9 @@ class Store:
             return self.state
         return self.state
 
-    def _notify(self, before: ClusterState) -> None:
+    def _install(self, converted: Converted) -> None:
+        before = self.state
+        self._converted = converted
         event = self._change_event
         self._change_event = asyncio.Event()
         event.set()

@@ -145,6 +145,7 @@ class Writer:
         planner = self._new_planner()
         try:
             wake_at: int | None = self.now()
+            await self._commit_conversions()
             await self._begin_term(first=first)
             await self._run_in_slices(planner.prepare(self._store.state))
             self._accepting = True
@@ -154,12 +155,23 @@ class Writer:
                 commands = await self._drain(wake_at)
                 is_late = wake_at is not None and self.now() - wake_at > LEADER_STALL
                 wake_at = await self._commit_batch(planner, commands, is_late=is_late)
+                await self._commit_conversions()
         finally:
             self._accepting = False
             self.ready.clear()
             pending = self._queue
             self._queue = []
             _reject_all(pending, Unavailable("this manager is no longer the leader"))
+
+    async def _commit_conversions(self) -> None:
+        """Bring the log to today's format, so that the next batch is planned on what every manager has."""
+        while changes := take_fitting(self._store.conversions, MAX_ENTRY_BYTES, min_count=1):
+            await self._commit_unplanned(changes)
+            logger.info("stored state converted: changes=%d", len(changes))
+
+    async def _commit_unplanned(self, changes: Sequence[Change]) -> None:
+        batch = Batch(based_on=self._store.state.version, at=self.now(), changes=tuple(changes))
+        await self._log.propose(self._store.encode_entry(batch))
 
     async def _begin_term(self, *, first: bool) -> None:
         """Commit the changes from `liveness.begin_term` before any others, in as many entries as needed."""
@@ -169,8 +181,7 @@ class Writer:
             changes = take_fitting(remaining, MAX_ENTRY_BYTES, min_count=1)
             if not changes:
                 return
-            batch = Batch(based_on=self._store.state.version, at=self.now(), changes=tuple(changes))
-            await self._log.propose(self._store.encode_entry(batch))
+            await self._commit_unplanned(changes)
 
     async def _drain(self, wake_at: int | None) -> list[_PendingCommand]:
         """Wait for commands and return the next batch of them, or an empty list at `wake_at`."""

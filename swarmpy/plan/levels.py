@@ -16,8 +16,6 @@ FEATURE_LEVEL = len(VERSIONS) - 1
 PREVIOUS_LEVEL = FEATURE_LEVEL - 1
 """The level of the previous release, which is the only one that this version works with."""
 VERSION, PREVIOUS_VERSION = VERSIONS[FEATURE_LEVEL], VERSIONS[PREVIOUS_LEVEL]
-DEFAULTS_LEVEL = VERSIONS.index("0.8.0")
-"""The level from which a cluster has the default of each setting that nobody chose."""
 
 
 def gate_is_open(state: ClusterState) -> bool:

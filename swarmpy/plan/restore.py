@@ -15,7 +15,6 @@ from swarmpy.model.specs import SECOND, compact_json
 from swarmpy.plan.admission import node as nodes
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.allocator.pools import skip_ahead
-from swarmpy.plan.cluster import defaults
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
 from swarmpy.plan.orchestrator.slots import retire
 from swarmpy.plan.volumes import replicas
@@ -47,10 +46,12 @@ def restore(
     """
     now = max(now, state.at)
     index = state.version + INDEX_GAP + (now - state.at) // (SECOND // 1000)
-    cluster = defaults.adopt(require_cluster(state))
+    cluster = require_cluster(state)
     if cluster.root_rotation is not None:  # what a node confirmed before the backup may no longer hold
         cluster = replace(cluster, root_rotation=replace(cluster.root_rotation, confirmed=()))
-    if cluster.snapshots is not None:  # the original may still be using the repository
+    # The built-in repository is new if the conversion of this backup has added it.
+    is_unused = cluster.upgraded_at > state.at and cluster.built_in and not cluster.built_in.retired_at
+    if cluster.snapshots is not None and not is_unused:  # the original may still be using the repository
         cluster = replace(cluster, snapshots=replace(cluster.snapshots, suspended=True))
     changes = [
         Put(replace(cluster, network_keys=_catch_up(now, cluster.network_keys))),

@@ -300,6 +300,10 @@ class ClusterState:
         stamp = self.version + 1 if index is None else index
         return _StateEditor(self, stamp, time).run(changes, self.version if index is None else index)
 
+    def with_unstamped(self, changes: Iterable[Change]) -> ClusterState:
+        """Return the state after `changes`, whose objects keep the version and times that they have."""
+        return _StateEditor(self, None, self.at).run(changes, self.version)
+
 
 class _IndexEditor[O: Object](dict[str, EditableMap[O]]):
     """An index under modification. Holds only the changed buckets."""
@@ -365,7 +369,7 @@ class _TableEditor[O: Object]:
 class _StateEditor(dict[str, _TableEditor[Any]]):
     """The tables under modification, by kind. Each is copied once, on its first change."""
 
-    def __init__(self, base: ClusterState, index: int, at: int) -> None:
+    def __init__(self, base: ClusterState, index: int | None, at: int) -> None:
         self.base = base
         self.index = index
         self.at = at
@@ -397,6 +401,8 @@ class _StateEditor(dict[str, _TableEditor[Any]]):
         return replace(self.base, version=version, at=self.at, cluster=cluster, indexes=indexes, **tables)
 
     def _stamp[O: Object](self, item: O, old: Object | None) -> O:
+        if self.index is None:
+            return item
         return msgspec.structs.replace(
             item,
             version=self.index,

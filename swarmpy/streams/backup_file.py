@@ -9,7 +9,9 @@ from dataclasses import dataclass
 import msgspec
 
 from swarmpy import __version__
+from swarmpy.migrations.state import convert
 from swarmpy.model import codec, decoding
+from swarmpy.model.objects import Cluster
 from swarmpy.pki import backup
 from swarmpy.pki.backup import BackupError, Data
 from swarmpy.plan.levels import FEATURE_LEVEL
@@ -29,10 +31,12 @@ class Manifest(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """An opened backup. Its state has a cluster object."""
+    """An opened backup. Its state is in today's format, and has a cluster object."""
 
     manifest: Manifest
     state: ClusterState
+    stored_cluster: Cluster
+    """The cluster object before its conversion, which may have changed settings."""
 
 
 def write(
@@ -75,4 +79,4 @@ def decode(plaintext: Data) -> Backup:
         raise BackupError("the backup holds no cluster: use another backup")
     if state.cluster.feature_level > FEATURE_LEVEL:
         raise BackupError(too_new)
-    return Backup(manifest, state)
+    return Backup(manifest, convert(state).state, state.cluster)

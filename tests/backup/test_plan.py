@@ -9,7 +9,6 @@ from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import RootRotation
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.cluster import ca_rotation
-from swarmpy.plan.cluster.defaults import adopt
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
 from swarmpy.plan.nodes import liveness
@@ -41,7 +40,7 @@ def restored(saved: ClusterState, age: int = 0, manager: JoinNode = MANAGER) -> 
     return restore(saved.at + age, saved, manager, "192.168.2.1:2377", DEFAULT_GRACE, RULES)
 
 
-def test_only_nodes_address_cursors_network_keys_and_defaults_change(saved: ClusterState) -> None:
+def test_only_nodes_address_cursors_and_network_keys_change(saved: ClusterState) -> None:
     state = restored(saved, 90 * ROTATION_PERIOD_NS)
     assert not invariants.check(state)
     for table in ("services", "tasks", "secrets", "configs"):
@@ -52,8 +51,8 @@ def test_only_nodes_address_cursors_network_keys_and_defaults_change(saved: Clus
         for moved, subnet in zip(new.subnets, old.subnets, strict=True):
             assert replace(moved, cursor=subnet.cursor) == subnet != moved
     kept = {name: getattr(saved.cluster, name) for name in ("network_keys", "version", "updated_at")}
-    assert replace(state.cluster, **kept) == adopt(saved.cluster)
-    assert (saved.cluster.volume_affinity, state.cluster.volume_affinity) == ("", "auto")
+    assert replace(state.cluster, **kept) == saved.cluster
+    assert state.cluster.volume_affinity == "auto"
     assert [node.id for node in state.nodes if node.manager_address or node.view.role == "manager"] == ["new"]
     deadlines = {node.hostname: liveness.down_deadline(state, node) for node in state.nodes}
     assert deadlines["w1"] == deadlines["w2"] == state.at + DEFAULT_GRACE

@@ -8,7 +8,7 @@ from swarmpy.manager.store import Store
 from swarmpy.model.objects import Task
 from swarmpy.ports import Body, Peer, TransportError
 from swarmpy.sim.runtime.loop import SimLoop
-from swarmpy.state.changes import Put
+from swarmpy.state.changes import Batch, Put
 
 READER = Peer("m1", "manager", "c", "1")
 FOREVER = 10_000.0
@@ -49,5 +49,5 @@ def placed(*nodes: str) -> Store:
     """Return a store with one task per node, named after the node."""
     store = Store()
     tasks = [Put(Task(id=f"t-{node}", service_id="s", service_name="web", node_id=node)) for node in nodes]
-    store.state = store.state.with_changes(tasks, 1, 1)
+    store.apply(1, store.encode_entry(Batch(based_on=0, at=1, changes=tuple(tasks))))
     return store

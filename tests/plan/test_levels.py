@@ -1,11 +1,10 @@
 """The feature gate opens when an upgrade is complete."""
 
-import json
-
 import pytest
 from msgspec.structs import replace
 
 from swarmpy import __version__
+from swarmpy.migrations.state import convert
 from swarmpy.model.commands import RebalanceServices, UpdateNode
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState, Role
@@ -34,6 +33,7 @@ def upgrading(*old, down=""):
             for name in ("m1", "m2", "w1")
         )
     )
+    stage.put(*convert(stage.state).changes)
     stage.plan()
     return stage
 
@@ -59,18 +59,9 @@ def test_the_gate_opens_with_the_last_node_and_changes_no_task(last):
     assert stage.plan().changes == ()
 
 
-def test_a_chosen_setting_is_kept():
-    stage = upgrading("m1", "m2", "w1")
-    chosen = json.dumps({"Labels": {"io.swarmpy.health-grace": "off"}})
-    stage.put(Put(replace(stage.state.cluster, spec=chosen)))
-    stage.set_node("m1", about=NEW)
-    assert (stage.state.cluster.health_grace, stage.state.cluster.memory_guard) == (False, True)
-
-
-@pytest.mark.parametrize("level", range(levels.DEFAULTS_LEVEL, levels.FEATURE_LEVEL))
-def test_an_upgrade_of_a_cluster_that_has_the_defaults_changes_only_the_level(level):
+def test_an_upgrade_from_the_previous_release_changes_only_the_level():
     stage = upgrading("w1")
-    before = replace(stage.state.cluster, snapshots=None, feature_level=level)
+    before = replace(stage.state.cluster, snapshots=None)
     stage.put(Put(before))
     stage.advance(60)
     assert stage.state.cluster.feature_level == levels.PREVIOUS_LEVEL

@@ -26,6 +26,6 @@ def check_features_of_0_3(state, version):
     assert [receiver.name for receiver in state.receivers] == ["ops"]
     cluster = state.cluster
     assert (cluster.api.port, cluster.volume_affinity, cluster.disk_threshold) == (2376, "auto", 85)
-    assert (cluster.log_rotation, cluster.ingress_isolation) == (True, version != "0.3.0")
+    assert (cluster.log_rotation, cluster.ingress_isolation) == (True, True)
     assert cluster.snapshots.repository.password == passphrase(version)
     assert cluster.wireguard is not None

@@ -20,6 +20,7 @@ from swarmpy.plan import levels
 from swarmpy.plan.releases import history
 from swarmpy.plan.settings import specs
 from swarmpy.sim.checkers.invariants import check
+from swarmpy.state import serialization
 from swarmpy.state.changes import Put
 from swarmpy.streams import backup_file
 from tests.adapters.raft.fakes import FakeClock, FakeEntropy, FakeTransport, Network
@@ -41,7 +42,7 @@ def check_features_of_0_2(state):
     assert state.service_named("yearly").view.labels["io.swarmpy.schedule"] == "@yearly"
 
 
-def check_features_of_0_4(state, version):
+def check_features_of_0_4(state, stored_cluster, version):
     blog, preview = state.follows["blog"], state.follows[PREVIEW]
     assert blog.repository.url.startswith("ssh://git@")
     assert blog.repository.host_key.startswith("ssh-ed25519 ")
@@ -57,8 +58,8 @@ def check_features_of_0_4(state, version):
     ]
     assert state.users[blog.user_id].stacks == ("blog",)
     assert {"blog_posts", f"{PREVIEW}_posts"} <= {volume.name for volume in state.volumes}
-    assert blog.compose_env_files == bool(state.cluster.history_bytes) == (version in since("0.5.0"))
-    assert state.cluster.memory_guard == state.cluster.replace_ejected == (version in since("0.6.0"))
+    assert blog.compose_env_files == bool(stored_cluster.history_bytes) == (version in since("0.5.0"))
+    assert stored_cluster.memory_guard == stored_cluster.replace_ejected == (version in since("0.6.0"))
 
 
 def check_features_of_0_6(state):
@@ -130,7 +131,7 @@ def test_a_backup_opens(version):
     if version in since("0.3.0"):
         check_features_of_0_3(state, version)
     if version in since("0.4.0"):
-        check_features_of_0_4(state, version)
+        check_features_of_0_4(state, backup.stored_cluster, version)
     if version in since("0.6.0"):
         check_features_of_0_6(state)
     if version in since("0.7.0"):
@@ -169,7 +170,8 @@ async def test_a_state_directory_loads(tmp_path, version, level, tasks):
         disk.close()
 
     state = store.state
-    assert (state.cluster.id, state.cluster.feature_level) == (member.cluster_id, level)
+    stored_cluster = serialization.load(store.save()()).cluster
+    assert (stored_cluster.id, stored_cluster.feature_level) == (member.cluster_id, level)
     assert state.nodes[member.node_id].view.labels["rack"] == "1"
     assert {network.name for network in of_0_3(state.networks)} - {"shop_default"} == {
         "back",
@@ -192,7 +194,7 @@ async def test_a_state_directory_loads(tmp_path, version, level, tasks):
         check_features_of_0_3(state, version)
         check_agent_files_of_0_3(disk, state, member.node_id)
     if level > 2:
-        check_features_of_0_4(state, version)
+        check_features_of_0_4(state, stored_cluster, version)
     if level > 4:
         check_features_of_0_6(state)
     if level > 5:

@@ -187,7 +187,7 @@ async def _read_backup(request: web.Request) -> bytearray:
 def summary(opened: backup_file.Backup) -> render.Json:
     """Describe a backup by the names of its objects, without their content."""
     state = opened.state
-    cluster = require_cluster(state)
+    cluster = opened.stored_cluster
     return {
         "created_at": render.timestamp(opened.manifest.created_at),
         "version": opened.manifest.swarmpy_version,

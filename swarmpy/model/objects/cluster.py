@@ -93,7 +93,7 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     feature_level: int = 0
     """The level that the cluster works at; see plan/levels.py. A node below it cannot read the Raft log."""
     upgraded_at: int = 0
-    """When the last upgrade was completed (cluster time, ns), or 0."""
+    """When an upgrade gave the cluster its present defaults (cluster time, ns), or 0."""
     root_rotation: RootRotation | None = None
     volume_affinity: str = ""
     """The volume affinity if no label sets one. model/labels/settings.py describes these settings."""

@@ -16,7 +16,7 @@ from swarmpy.model.labels.volumes import REQUIRED
 from swarmpy.model.lifecycle import Availability, TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeMove
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import constraints, levels
+from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import availability, is_reachable
 from swarmpy.plan.orchestrator.enforcer import evict, is_evicted
 from swarmpy.plan.orchestrator.slots import new_task
@@ -157,9 +157,7 @@ def _is_as_before_upgrade(state: ClusterState, name: str) -> bool:
     """Return whether all tasks that mount the volume started before the cluster adopted the defaults. Those
     must not move them, so they are brought together only once one is replaced.
     """
-    if state.cluster is None or state.cluster.feature_level < levels.DEFAULTS_LEVEL:
-        return True
-    if not state.cluster.upgraded_at:
+    if state.cluster is None or not state.cluster.upgraded_at:
         return False
     services = (service for service, _ in sharers(state.services).get(name, ()))
     tasks = (task for service in services for task in state.tasks_of(service.id))

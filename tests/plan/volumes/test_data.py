@@ -73,7 +73,8 @@ def follow_status(h):
 
 def of_an_old_release(affinity="preferred"):
     h = Outages()
-    h.put(Put(replace(h.state.cluster, volume_affinity=affinity, feature_level=levels.DEFAULTS_LEVEL - 1)))
+    not_yet = 2**62
+    h.put(Put(replace(h.state.cluster, volume_affinity=affinity, feature_level=0, upgraded_at=not_yet)))
     return h
 
 

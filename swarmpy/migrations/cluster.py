@@ -1,0 +1,24 @@
+"""Converts the cluster object."""
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from swarmpy.plan import levels
+from swarmpy.plan.cluster import defaults
+from swarmpy.state.changes import Put
+from swarmpy.state.cluster_state import ClusterState
+
+DEFAULTS_LEVEL = levels.VERSIONS.index("0.8.0")
+"""Below this level, a cluster kept the defaults that it was created with, and had no built-in repository."""
+
+
+def adopt_defaults(state: ClusterState) -> Iterator[Put]:
+    """Bring a cluster that skips releases to the previous one's level, with the defaults of a new cluster."""
+    cluster = state.cluster
+    if cluster is None or cluster.feature_level >= levels.PREVIOUS_LEVEL:
+        return
+    if cluster.feature_level < DEFAULTS_LEVEL:
+        now = state.at + 1  # later than the creation of every task
+        cluster = replace(defaults.with_built_in_repository(now, defaults.adopt(cluster)), upgraded_at=now)
+    yield Put(replace(cluster, feature_level=levels.PREVIOUS_LEVEL), "releases were skipped")

@@ -1,0 +1,82 @@
+"""Converts the cluster state, and keeps it converted while Raft entries of earlier releases are applied.
+
+A conversion yields the changes that bring a state to today's format. Each one must:
+
+- go by the state's content, and yield nothing for today's format, because it runs again after Raft entries;
+- read neither nodes, nor route health, nor what changes in a task's life, whose updates do not run it again;
+- write only what the previous release reads with the same meaning, because that may lead or follow;
+- order its changes so that it completes the work after any prefix, because they may fill several entries.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
+
+from swarmpy.migrations import cluster
+from swarmpy.model.objects import Node, RouteHealth, Task
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.state.changes import Batch, Change, Put
+from swarmpy.state.cluster_state import ClusterState, apply
+
+type Conversion = Callable[[ClusterState], Iterable[Put]]
+
+CONVERSIONS: tuple[Conversion, ...] = (cluster.adopt_defaults,)
+"""Each sees the result of those before it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Converted:
+    """A stored state, and the same in today's format."""
+
+    stored: ClusterState
+    """The state as the Raft log has it, which is the same on managers of both releases."""
+    state: ClusterState
+    """What all other code reads. Its objects have the versions of `stored`, which a leader checks."""
+    changes: tuple[Put, ...] = ()
+    """What a leader commits to make `stored` equal to `state`."""
+
+
+def convert(stored: ClusterState, earlier: ClusterState | None = None) -> Converted:
+    """Convert a state. One whose gate is open needs nothing, as its leader has committed all conversions.
+
+    Objects that are equal to those of the `earlier` result are shared with it, because watchers find changes
+    by identity.
+    """
+    if stored.cluster is None or gate_is_open(stored):
+        return Converted(stored, stored)
+    state = stored
+    changes: list[Put] = []
+    for conversion in CONVERSIONS:
+        if found := list(conversion(state)):
+            state = state.with_unstamped(_shared(change, earlier) for change in found)
+            changes += found
+    return Converted(stored, state, tuple(changes))
+
+
+def advance(before: Converted, batch: Batch, index: int) -> tuple[Converted, bool]:
+    """Apply the batch committed at Raft log `index`, and return (result, whether it was accepted)."""
+    stored, accepted = apply(before.stored, batch, index)
+    if not accepted:
+        return before, False
+    if gate_is_open(stored) or not all(_is_status(before, change) for change in batch.changes):
+        return convert(stored, before.state), True
+    if not before.changes:
+        return Converted(stored, stored), True
+    written = (stored.object(*change.key) for change in batch.changes)
+    state = before.state.with_unstamped(Put(item) for item in written if item is not None)
+    state = replace(state, version=stored.version, at=stored.at, requests=stored.requests)
+    return Converted(stored, state, before.changes), True
+
+
+def _is_status(before: Converted, change: Change) -> bool:
+    """Return whether the change is one of the frequent ones that no conversion depends on."""
+    if not isinstance(change, Put):
+        return False
+    if isinstance(change.item, Task):
+        old = before.stored.tasks.get(change.item.id)
+        return old is not None and old is before.state.tasks.get(old.id)
+    return isinstance(change.item, Node | RouteHealth)
+
+
+def _shared(change: Put, earlier: ClusterState | None) -> Put:
+    known = earlier.object(*change.key) if earlier else None
+    return Put(known) if known is not None and known == change.item else change
