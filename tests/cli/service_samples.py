@@ -1,4 +1,4 @@
-"""Flags for `service create` and `service update`, and a service spec with many fields set."""
+"""Flags for `service create` and `service update`, a service spec with many fields set, and how specs compare."""
 
 from typing import Any
 
@@ -168,3 +168,24 @@ FULL: dict[str, Any] = {
         {"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": "ingress"},
         {"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8081, "PublishMode": "host"}]},
 }  # fmt: skip
+UNORDERED_FIELDS = {"Env", "Ports", "GenericResources", "Ulimits"}
+POINTERS = {"Init", "Replicas", "MaxAttempts", "Delay", "Window", "StopGracePeriod", "Parallelism"}
+
+
+def normalize_spec(value: Any, key: str = "") -> Any:
+    """Normalize a spec as a server would read it.
+
+    Absent, null and zero are equivalent except for pointers. Order matters only where it does to Docker.
+    """
+    if isinstance(value, dict):
+        inner = {name: normalize_spec(item, name) for name, item in value.items()}
+        kept = key == "Mode"  # an empty Global or Replicated object selects the mode
+        return {
+            name: item
+            for name, item in inner.items()
+            if kept or name in POINTERS or item not in (None, 0, "", [], {})
+        }
+    if isinstance(value, list):
+        items = [normalize_spec(item) for item in value]
+        return sorted(items, key=repr) if key in UNORDERED_FIELDS else items
+    return value

@@ -12,29 +12,7 @@ import pytest
 from swarmpy.client.errors import without_rpc_prefix
 from tests.cli.conftest import Run
 from tests.cli.fake_swarm_daemon import DIGEST, NODE_M, NODE_W, FakeDaemon
-from tests.cli.service_samples import CREATE, FULL, UPDATE
-
-UNORDERED_FIELDS = {"Env", "Ports", "GenericResources", "Ulimits"}
-POINTERS = {"Init", "Replicas", "MaxAttempts", "Delay", "Window", "StopGracePeriod", "Parallelism"}
-
-
-def normalize_spec(value: Any, key: str = "") -> Any:
-    """Normalize a spec as a server would read it.
-
-    Absent, null and zero are equivalent except for pointers. Order matters only where it does to Docker.
-    """
-    if isinstance(value, dict):
-        inner = {name: normalize_spec(item, name) for name, item in value.items()}
-        kept = key == "Mode"  # an empty Global or Replicated object selects the mode
-        return {
-            name: item
-            for name, item in inner.items()
-            if kept or name in POINTERS or item not in (None, 0, "", [], {})
-        }
-    if isinstance(value, list):
-        items = [normalize_spec(item) for item in value]
-        return sorted(items, key=repr) if key in UNORDERED_FIELDS else items
-    return value
+from tests.cli.service_samples import CREATE, FULL, UPDATE, normalize_spec
 
 
 @pytest.mark.parametrize("line", CREATE)

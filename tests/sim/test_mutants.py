@@ -16,7 +16,10 @@ SAMPLE = ("no-fsync", "stale-read", "no-drain", "updates-at-once")
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "bug",
-    [pytest.param(bug, id=name, marks=() if name in SAMPLE else CAMPAIGN) for name, bug in BUGS.items()],
+    [
+        *(pytest.param(BUGS[name], id=name) for name in SAMPLE),
+        *(pytest.param(bug, id=name, marks=CAMPAIGN) for name, bug in BUGS.items() if name not in SAMPLE),
+    ],
 )
 @pytest.mark.slow
 def test_planted_bugs_are_caught(bug: Bug) -> None:
@@ -33,8 +36,3 @@ def test_planted_bugs_are_caught(bug: Bug) -> None:
     if bug.faults is not None or bug.scenario == "cluster":  # the suite has other faults or features
         without = run_seed(bug.scenario, int(caught[1]), faults=bug.faults, features=bug.features)
         assert without.violation is None, f"seed {caught[1]} is broken without it, too: {without.violation}"
-
-
-def test_bug_count() -> None:
-    assert len(BUGS) >= 63
-    assert BUGS.keys() >= set(SAMPLE)

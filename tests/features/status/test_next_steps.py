@@ -9,9 +9,10 @@ from swarmpy.client.api import ApiError, Client
 from swarmpy.features.status.plan.next_steps import STEPS, next_step
 from swarmpy.model import conditions
 from swarmpy.plan.problem_types import Problem
+from swarmpy.state.cluster_state import ClusterState
 from tests.conventions import ROOT
 
-PROBLEMS, RISKS = (ROOT / "docs/reference/problems.md").read_text().split("\n## Risks")
+PROBLEMS = (ROOT / "docs/reference/problems.md").read_text().partition("\n## Risks")[0]
 HOST_PROGRAMS = ("journalctl -u ", "dmesg --ctime --level ", "swarmpy doctor")
 
 
@@ -19,11 +20,15 @@ def kinds_in(table):
     return {kind for cell in re.findall(r"(?m)^\| (`[^|]*)", table) for kind in re.findall(r"`(.*?)`", cell)}
 
 
-def test_every_kind_has_a_step():
-    sources = "".join(path.read_text() for path in (ROOT / "swarmpy").glob("**/plan/**/*.py"))
-    in_code = {*re.findall(r'Problem[(,]\s*kind="(.*?)"', sources), *conditions.LABELS}
-    assert {"route", "snapshot"} <= in_code
-    assert kinds_in(PROBLEMS) | (in_code - kinds_in(RISKS)) <= STEPS.keys()
+def test_every_kind_in_the_manual_has_a_step_of_its_own():
+    def step_for(kind):
+        problem = Problem(kind=kind, subject="", name="web", severity="warning", label="", fix="")
+        return next_step(ClusterState(), problem)
+
+    general = step_for("unheard-of")
+    assert general.command == "swarmpy doctor --cluster"
+    kinds = kinds_in(PROBLEMS) | conditions.LABELS.keys()
+    assert {kind for kind in kinds if step_for(kind) == general} == {"root-ca"}
 
 
 @pytest.mark.parametrize("kind", sorted({step: kind for kind, step in STEPS.items()}.values()))

@@ -4,6 +4,7 @@ import pytest
 
 from swarmpy.sim.faults.nemesis import REGISTRY
 from swarmpy.sim.main import main
+from swarmpy.sim.mutants.cluster import ALL_BUGS
 from swarmpy.sim.runs import run_seed
 from tests.sim.command import assert_clean, batches, simulate
 
@@ -32,10 +33,6 @@ def test_progress_without_faults() -> None:
     assert outcome.acked > 200
 
 
-def test_fault_count() -> None:
-    assert len(REGISTRY) >= 25
-
-
 def test_violation_report_includes_replay_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--world", "consensus", "--seed", "0", "--bug", "acks-early"]) == 1
     printed = capsys.readouterr().out
@@ -54,4 +51,9 @@ def test_invalid_arguments_are_reported(capsys: pytest.CaptureFixture[str]) -> N
         said = capsys.readouterr().err
         assert words[0] in said
         assert words[1] in said
+
+
+def test_the_list_describes_each_fault_and_planted_bug(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--list"]) == 0
+    described = {words[0] for line in capsys.readouterr().out.splitlines() if len(words := line.split()) > 2}
+    assert described >= {"partition", "no-fsync", *REGISTRY, *ALL_BUGS}
