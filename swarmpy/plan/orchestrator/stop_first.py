@@ -1,6 +1,8 @@
-"""Stop-first fallback: unblocks a start-first update in a slot whose new task fits only where the old one is.
+"""Stop-first order in slots that have two live tasks.
 
-The old task may hold the last place under the replica limit, a host-mode port, or reserved resources.
+`fall_back` unblocks a start-first update in a slot whose new task fits only where the old one is: that may
+hold the last place under the replica limit, a host-mode port, or reserved resources. `enforce_order` and
+`end_overlaps` end an overlap that the service or its volumes no longer allow.
 """
 
 from msgspec.structs import replace
@@ -8,13 +10,15 @@ from msgspec.structs import replace
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.orchestrator.moves import is_rebalancing
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
-from swarmpy.plan.orchestrator.slots import Slot, new_task, retire
+from swarmpy.plan.orchestrator.slots import Slot, is_dirty, new_task, retire
+from swarmpy.plan.orchestrator.update import effective_config
 from swarmpy.plan.orchestrator.update_failures import is_updating
 from swarmpy.plan.orchestrator.update_pull import PullTasks
 from swarmpy.plan.scheduler import capacity
 from swarmpy.plan.scheduler.pending import pending_reason
-from swarmpy.plan.types import Plan
+from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes import data
 from swarmpy.plan.volumes.homes import home_node_id
 from swarmpy.state.changes import Change, Delete, Put
@@ -67,6 +71,26 @@ def fall_back(now: int, state: ClusterState, service: Service, slot_index: SlotI
             changes += [Put(retire(old, now), reason) for old in older]
         changes += [Delete("task", blocked.id, reason), Put(pull or task, reason)]
     return Plan(tuple(changes), wake_at)
+
+
+def enforce_order(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:
+    """Leave one running task in each slot of a stop-first service, unless a rebalance is moving it.
+
+    A slot has several if the order changed during a start-first update or move. The newest stays, because it
+    has the traffic, unless only an older one has the service's spec.
+    """
+    if "start-first" in (service.update_order, effective_config(service).order):
+        return EMPTY_PLAN
+    changes: list[Change] = []
+    for slot_key in sorted(slot_index.changing):
+        running = [task for task in slot_index.slots[slot_key].live if task.status.state is TaskState.RUNNING]
+        if len(running) < 2 or is_rebalancing(service, running[-1]):
+            continue
+        current = [task for task in running if not is_dirty(service, task, state.nodes.get(task.node_id))]
+        stays = (current or running)[-1]
+        reason = f"service {service.name} is stop-first, and task {stays.name} runs"
+        changes += [Put(retire(task, now), reason) for task in running if task is not stays]
+    return Plan(tuple(changes))
 
 
 def end_overlaps(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:

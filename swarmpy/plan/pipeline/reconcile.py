@@ -237,6 +237,11 @@ def _is_pulling(cached: ServiceCache) -> bool:
     return bool(cached.slot_index.preparing and update_pull.pulling_slots(cached.slot_index))
 
 
+def _enforce_order(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    service = cached.service
+    return stop_first.enforce_order(now, state, service, cached.slot_index) if service else EMPTY_PLAN
+
+
 def _end_overlaps(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
     service = cached.service
     return stop_first.end_overlaps(now, state, service, cached.slot_index) if service else EMPTY_PLAN
@@ -324,6 +329,7 @@ STEPS = (
     ),  # restarts determine which slots of a job have finished
     Step(cluster=holds.plan),
     Step(cluster=halts.plan),
+    Step(service=_enforce_order, applies_to=_is_changing),
     Step(service=_finish_moves, applies_to=_is_changing),
     Step(service=_start_moves, applies_to=_scalable(rolling=True)),  # a drain has priority over an update
     Step(service=_withdraw_pulls, applies_to=_is_pulling, volatile=_is_pulling),
@@ -500,6 +506,8 @@ class _StepRunner:
             if count % FILTER_YIELD_EVERY == 0:
                 yield
             if not applies_to(cached):
+                if self.step.service is not None and service_id in cache.timers:
+                    cache.timers.set(service_id, (self.number, 0), None)
                 continue
             if self.step.slot is None:
                 queue.put(service_id)

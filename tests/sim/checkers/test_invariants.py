@@ -120,21 +120,12 @@ def test_state_invariant_detects_violation(name, bad):
     assert name in found
 
 
-@pytest.mark.parametrize(
-    ("order", "update", "newer_version", "allowed"),
-    [
-        ("start-first", "updating", 2, True),
-        ("stop-first", "updating", 2, False),
-        ("start-first", "completed", 2, False),
-        ("start-first", "updating", 3, False),
-    ],
-)
-def test_a_stop_first_update_may_inherit_an_overlap_but_not_join_it(order, update, newer_version, allowed):
-    earlier = json.dumps({"Name": "web", "RollbackConfig": {"Order": order}})
-    status = UpdateStatus(state=update, started_at=1)
+def test_a_stop_first_update_inherits_no_overlap():
+    earlier = json.dumps({"Name": "web", "UpdateConfig": {"Order": "start-first"}})
+    status = UpdateStatus(state="updating", started_at=1)
     service = with_(SERVICE, spec_version=3, previous_spec=earlier, update=status)
-    state = cluster_state(service, NODE, task(spec_version=1), task("u", spec_version=newer_version))
-    assert ("one-running" not in {violation.name for violation in check(state)}) == allowed
+    state = cluster_state(service, NODE, task(spec_version=1), task("u", spec_version=2))
+    assert "one-running" in {violation.name for violation in check(state)}
 
 
 START = cluster_state(SERVICE, NODE, task())

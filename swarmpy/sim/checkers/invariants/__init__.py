@@ -7,8 +7,6 @@ The simulator checks them at every step, as do the planners' tests. They are saf
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from msgspec.structs import replace
-
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.lifecycle import (
@@ -21,7 +19,6 @@ from swarmpy.model.lifecycle import (
 )
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.plan.nodes.status import is_emptying
-from swarmpy.plan.orchestrator.update_failures import is_updating
 from swarmpy.plan.volumes.mounts import volume_mounts
 from swarmpy.sim.checkers.invariants import network as net
 from swarmpy.state.cluster_state import ClusterState, build_indexes
@@ -126,7 +123,7 @@ def _one_running_per_slot(state: ClusterState) -> Iterator[str]:
             if task.status.state == TaskState.RUNNING and task.desired == TaskState.RUNNING and reachable:
                 running.setdefault(task.slot_key, []).append(task)
         for slot_key, tasks in running.items():
-            if len(tasks) > 1 and not _overlap_is_inherited(service, tasks):
+            if len(tasks) > 1:
                 yield (
                     f"{service.name}.{slot_key} has {len(tasks)} running tasks: "
                     f"{', '.join(t.id for t in tasks)}"
@@ -137,14 +134,6 @@ def _may_overlap(service: Service) -> bool:
     if service.rebalance is not None and not service.rebalance.completed_at:
         return True
     return "start-first" in (service.update_order, service.rollback_order)
-
-
-def _overlap_is_inherited(service: Service, tasks: list[Task]) -> bool:
-    """Return whether a start-first change started these tasks, and the running update then replaced it."""
-    if not service.previous_spec or not is_updating(service):
-        return False
-    earlier = replace(service, spec=service.previous_spec)
-    return _may_overlap(earlier) and all(task.spec_version != service.spec_version for task in tasks)
 
 
 def _reservations_fit(state: ClusterState) -> Iterator[str]:
