@@ -11,7 +11,7 @@ A conversion yields the changes that bring a state to today's format. Each one m
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
-from swarmpy.migrations import cluster
+from swarmpy.migrations import cluster, stack_settings
 from swarmpy.model.objects import Node, RouteHealth, Task
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.state.changes import Batch, Change, Put
@@ -19,7 +19,11 @@ from swarmpy.state.cluster_state import ClusterState, apply
 
 type Conversion = Callable[[ClusterState], Iterable[Put]]
 
-CONVERSIONS: tuple[Conversion, ...] = (cluster.adopt_defaults,)
+CONVERSIONS: tuple[Conversion, ...] = (
+    cluster.adopt_defaults,
+    stack_settings.of_stacks,
+    stack_settings.of_releases,
+)
 """Each sees the result of those before it."""
 
 

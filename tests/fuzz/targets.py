@@ -94,7 +94,6 @@ from swarmpy.features.routes.adapter.proxy import sessions as proxy_sessions
 from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.features.snapshots.adapter.restic import keys, rclone
 from swarmpy.features.snapshots.streams.cluster import unpack_blobs
-from swarmpy.features.stacks.plan.settings import changes as settings_changes
 from swarmpy.features.users.cli.table import parse_lifetime
 from swarmpy.features.wireguard.adapter import userspace as wireguard_go
 from swarmpy.gotemplate.errors import TemplateError
@@ -151,6 +150,7 @@ from swarmpy.pki import server_certs as route_pki
 from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.pki.errors import CertificateError, CsrError, TokenError
 from swarmpy.plan import template
+from swarmpy.plan.settings import changes as settings_changes
 from swarmpy.ports import TransportError
 from swarmpy.state import serialization
 from swarmpy.state.changes import Batch

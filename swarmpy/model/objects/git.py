@@ -66,7 +66,7 @@ class FollowSettings(StrictStruct, frozen=True, kw_only=True):
     env: EnvSettings | None = None
     preview_env: EnvSettings | None = None
     routes: dict[str, str] = {}
-    """By service in the Compose file, the routes of `--route` as version 0.8.0 stored them."""
+    """By service in the Compose file, the routes of `--route`. Only migrations/stack_settings.py reads it."""
     follows_tags: bool = False
     """Whether `branch` is a tag, or a pattern for tags."""
 

@@ -30,7 +30,7 @@ ReleaseState = Literal["running", "succeeded", "failed", "superseded"]
 
 
 class Override(StrictStruct, frozen=True, kw_only=True):
-    """A setting as version 0.8.0 recorded it; see features/stacks/plan/settings/stored.py."""
+    """A setting in an earlier format, which only migrations/stack_settings.py reads."""
 
     service: str
     kind: Literal["maintenance", "stopped", "suspended", "max-requests", "deny"]
@@ -133,7 +133,7 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     warnings: tuple[str, ...] = ()
     """The keys of a deployment's warnings; see model/warning_keys.py."""
     optional_keys: tuple[str, ...] = ()
-    """What releases up to 0.8.0 recorded of Compose keys. It is kept so that their state opens."""
+    """Unused. It is declared so that stored state decodes."""
     already_failing: tuple[tuple[str, int], ...] = ()
     """The services that were failing when it began, each with its number of healthy slots."""
     overrides: tuple[Override, ...] = ()

@@ -19,8 +19,6 @@ def authorized(state: ClusterState, user: User, stack: str) -> list[routes.Route
     if settings := state.stack_settings.get(stack):
         given = ((address, one) for address, one in settings.routes.items() if one.service)
         found = [with_flags(routes.parse_route(address), one.options) for address, one in given]
-    elif follow and follow.settings:
-        found = [route for text in follow.settings.routes.values() for route in routes.parse(text)]
     if follow is None or follow.user_id != user.id:
         return found
     if target := _rollback_target(state, stack):

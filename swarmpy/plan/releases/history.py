@@ -40,6 +40,12 @@ def latest(state: ClusterState, stack: str) -> Release | None:
     return next(reversed(releases_of(state, stack)), None)
 
 
+def baseline(state: ClusterState, release: Release) -> Release | None:
+    """Return the last deployment or rollback up to this release."""
+    earlier = (one for one in reversed(releases_of(state, release.stack)) if one.number <= release.number)
+    return next((one for one in earlier if one.specs and one.source in ("deploy", "rollback")), None)
+
+
 def first_number(state: ClusterState, stack: str) -> int:
     """Return the number of a stack's first release. It follows the last of a removed stack of that name."""
     return (state.cluster.last_releases.get(stack, 0) if state.cluster else 0) + 1

@@ -9,20 +9,21 @@ from msgspec.structs import replace
 from swarmpy.features.git.plan import deployment, manual, status
 from swarmpy.features.stacks.plan.deploy import Stack
 from swarmpy.features.stacks.plan.releases import steps
-from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.features.stacks.plan.settings.deployment import listed
+from swarmpy.migrations.state import convert
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.labels import ROUTES_LABEL, cron, dependencies
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import FollowSettings, Release, StackGrants
+from swarmpy.model.objects import FollowSettings, Override, Release, StackGrants, StackSettings
 from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.plan.settings import changes
 from swarmpy.plan.settings.specs import SUSPEND_LABEL
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state import serialization
-from swarmpy.state.changes import Put
+from swarmpy.state.changes import Delete, Put
 from tests.features.git.plan_harness import REPOSITORY
-from tests.features.stacks.harness import node, service
+from tests.features.stacks.harness import service
 from tests.features.stacks.release_harness import ALICE, JOB, Releases
 
 ROUTE = "shop.test,tls=off,port=80"
@@ -86,8 +87,8 @@ class Followed(Releases):
             commit=build.commit,
             atomic=True,
             steps=encoded,
+            settings=stack.settings,
         )
-        release = stored.attached(self.state, release, stack.settings)
         meanwhile()
         self.submit(c.UpdateBuild(id=build.id, outcome="deployed", release=release))
         self.settle()
@@ -154,24 +155,41 @@ def test_only_the_operator_starts_and_ends_overrides(h, seed):
     assert serialization.load(serialization.save(h.state)).releases == h.state.releases
 
 
+def store_as_0_8(h, route):
+    """Replace the stack's settings with what 0.8.0 stored for those of the test below."""
+    web = Override(service="s_web", kind="maintenance", route="shop.test")
+    overrides = (
+        Override(service="s_worker", kind="stopped", replicas=2),
+        Override(service="s_report", kind="suspended"),
+        *(web, replace(web, kind="max-requests", value="4"), replace(web, kind="deny", value="192.0.2.7/32")),
+    )
+    for release in h.releases:
+        has_overrides = release.source == "deploy" and release.number > 1
+        h.put(Put(replace(release, settings=None, overrides=overrides if has_overrides else ())))
+    h.put(
+        Delete("stack-setting", "s"),
+        Put(replace(h.state.follows["s"], settings=FollowSettings(branch="main", routes={"web": route}))),
+        Put(replace(h.state.cluster, feature_level=FEATURE_LEVEL - 1)),
+    )
+
+
 @pytest.mark.parametrize("commits_meanwhile", [0, 2])
 def test_an_upgrade_turns_stored_routes_and_overrides_into_settings(commits_meanwhile):
     h = Followed()
-    h.put(Put(replace(h.state.cluster, feature_level=FEATURE_LEVEL - 1)))
-    h.put(Put(replace(h.state.nodes["node-w1"], description=node("w1", FEATURE_LEVEL - 1).description)))
-    options = FollowSettings(branch="main", routes={"web": f"{ROUTE},allow=10.0.0.0/8"})
-    h.submit(c.FollowStack(stack="s", repository=REPOSITORY, settings=options))
+    route = f"{ROUTE},allow=10.0.0.0/8"
+    h.follow(stack_settings=changes.with_routes(StackSettings(id="s"), [("s_web", route)]))
     h.push(*files(1))
     for kind in ("stopped", "suspended"):
         h.switch(kind)
     h.edit("web", labels={ROUTES_LABEL: f"{ROUTE},maintenance=true,max-requests=4,deny=192.0.2.7"})
     for _ in range(commits_meanwhile):
         h.push(*files(1))
-    assert not h.state.stack_settings.rows
-    assert not any(release.settings for release in h.releases)
+    store_as_0_8(h, route)
 
     before = ({one.id: one.spec for one in h.state.services}, {task.id for task in h.state.tasks})
-    h.put(Put(replace(h.state.cluster, feature_level=FEATURE_LEVEL)))
+    h.put(*convert(h.state).changes)
+    assert convert(h.state).changes == ()
+    assert h.releases[-1].settings.replicas == {"s_worker": 0}
     h.push(*files(1))
     assert ({one.id: one.spec for one in h.state.services}, {task.id for task in h.state.tasks}) == before
     assert h.state.stack_settings["s"].routes["shop.test"].service == "s_web"

@@ -71,7 +71,6 @@ class Releases(StackHarness):
             source="rollback",
             restores=target.number,
             settings=undo.settings,
-            overrides=undo.overrides,
         )
         self.settle()
         return planned

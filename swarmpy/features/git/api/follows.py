@@ -24,12 +24,12 @@ from swarmpy.features.git.plan.previews import LIFETIME, matching
 from swarmpy.features.git.plan.remotes import Listing, parse_url
 from swarmpy.features.git.port import GitPorts
 from swarmpy.features.stacks.plan.settings import deployment, stored
-from swarmpy.features.stacks.plan.settings.changes import address_to_remove
 from swarmpy.model.commands import FollowStack, RequestPoll, UnfollowStack
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Build, BuildLimits, Follow, FollowSettings, GitRepository, StackSettings
 from swarmpy.plan.access.roles import DEPLOY, LOGS, READ
 from swarmpy.plan.lookup.stacks import owned
+from swarmpy.plan.settings.changes import address_to_remove
 from swarmpy.state.cluster_state import ClusterState
 
 _NOT_DEPLOYED = {

@@ -33,7 +33,7 @@ from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan import temporary
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.releases import steps as stored
-from swarmpy.features.stacks.plan.settings.stored import attached, differ
+from swarmpy.features.stacks.plan.settings.stored import differ
 from swarmpy.features.stacks.streams import (
     create_directory,
     inspect_sources,
@@ -378,8 +378,8 @@ class Deployment:
             atomic=True,
             steps=encoded,
             variables=request.variables if len(request.variables) <= MAX_RECORDED else None,
+            settings=self._stack_settings,
         )
-        release = attached(self._leader.state, release, self._stack_settings)
         release = await with_route_check(
             self._leader.open_stream, self._leader.now(), self._leader.state, release
         )

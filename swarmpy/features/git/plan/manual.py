@@ -123,7 +123,7 @@ def _present(state: ClusterState, name: str) -> ReleaseSpec | None:
 
 def _departures(state: ClusterState, base: Release, declared: ReleaseSpec, actual: ReleaseSpec) -> set[str]:
     """Return the fields in which a service differs from its file, apart from settings."""
-    wanted = without_settings(specs.text_of(declared), stored.of_release(state, base))
+    wanted = without_settings(specs.text_of(declared), stored.of_release(base))
     settings = stored.of(state, base.stack)
     text = specs.text_of(actual)
     paths = changed_paths(comparable(wanted), comparable(without_settings(text, settings)))

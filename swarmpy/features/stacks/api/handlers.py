@@ -234,8 +234,8 @@ class StacksApi:
             variables=_variables(params),
             warnings=_warning_keys(state, params, steps),
             project_folders=_project_folders(params),
+            settings=stack.settings,
         )
-        release = stored.attached(state, release, stack.settings)
         return await apply_as_release(self._context, state, release, steps, applied)
 
 

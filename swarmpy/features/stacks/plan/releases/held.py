@@ -61,11 +61,11 @@ def with_spec(state: ClusterState, target: Release, name: str, key: str, origin:
 
     With an empty `key`, it lacks the service.
     """
-    settings = stored.of_release(state, target)
+    settings = stored.of_release(target)
     declared = {other: values for other, values in settings.declared.items() if other != name}
     ids = set(target.specs) - {history.specs_of(state, target)[name].id}
     if key:
         ids.add(key)
-        if values := stored.of_release(state, origin).declared.get(name):
+        if values := stored.of_release(origin).declared.get(name):
             declared[name] = values
     return replace(target, specs=tuple(sorted(ids)), settings=replace(settings, declared=declared))

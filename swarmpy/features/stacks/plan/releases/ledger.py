@@ -49,7 +49,7 @@ class Ledger:
         A stack without history is recorded as it is. A failed release whose services have recovered since
         counts as successful, unless that took a rollback.
         """
-        if stack not in self.state.stack_settings:  # its migration needs releases that may expire
+        if stack not in self.state.stack_settings:  # its routes' protections must outlast the change
             self.apply(stored.put(self.state, stored.of(self.state, stack)))
         if (last := history.latest(self.state, stack)) is None:
             number = history.first_number(self.state, stack)

@@ -3,7 +3,6 @@
 from itertools import pairwise
 
 from swarmpy.features.stacks.plan.releases import rollback
-from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model.objects import Release
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.releases import data, history
@@ -45,5 +44,5 @@ def _needed(state: ClusterState, releases: list[Release]) -> set[str]:
     if first := data.unrepaired_failure(state, latest.stack):
         targets += [first, data.predecessor(state, first)]
     kept = [latest, *filter(None, targets)]
-    baselines = [stored.baseline(state, item) for item in kept if is_followed(state, latest.stack)]
+    baselines = [history.baseline(state, item) for item in kept if is_followed(state, latest.stack)]
     return {item.id for item in (*kept, *baselines) if item}

@@ -105,7 +105,7 @@ def _differs(state: ClusterState, target: Release, current: Release, *, with_job
 
 def _declared(state: ClusterState, release: Release, leave_out: tuple[str, ...] = ()) -> dict[str, str]:
     """Return a release's specs by name, without the settings of its time. `leave_out` has IDs of specs."""
-    settings = stored.of_release(state, release)
+    settings = stored.of_release(release)
     wanted = set(release.specs).difference(leave_out)
     kept = history.specs_of(state, release).values()
     return {spec.name: without_settings(specs.text_of(spec), settings) for spec in kept if spec.id in wanted}
@@ -134,7 +134,8 @@ def release_for(
 ) -> Release:
     """Return the release, without its steps, that rolls the stack back to `target`. Raises StackError."""
     state, target, _ = _restored(state, target, run_jobs=run_jobs)
-    release = Release(
+    stack = Stack(target.stack, services=tuple((text, "") for text in _declared(state, target).values()))
+    return Release(
         id=key,
         stack=target.stack,
         source="rollback",
@@ -142,9 +143,8 @@ def release_for(
         restores=target.number,
         commit=target.commit,
         dirty=target.dirty,
+        settings=_with_settings(state, target, stack).settings,
     )
-    stack = Stack(target.stack, services=tuple((text, "") for text in _declared(state, target).values()))
-    return stored.attached(state, release, _with_settings(state, target, stack).settings)
 
 
 def plan(

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy.model import Remarks, Stack, StackError
-from swarmpy.features.stacks.plan.settings import changes, report, stored
+from swarmpy.features.stacks.plan.settings import report, stored
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import routes
 from swarmpy.model.objects import StackSettings
@@ -14,7 +14,7 @@ from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.lookup.routes import taken
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.releases import route_protection
-from swarmpy.plan.settings import specs
+from swarmpy.plan.settings import changes, specs
 from swarmpy.plan.settings.routes import NO_SETTING, Merge, by_address, options
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.stacks.plan.copies import adapt, hosts

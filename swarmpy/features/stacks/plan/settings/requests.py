@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from swarmpy.features.stacks.plan import ports
 from swarmpy.features.stacks.plan.copies.hosts import with_password
 from swarmpy.features.stacks.plan.deploy.model import Stack, StackError
-from swarmpy.features.stacks.plan.settings import changes, deployment, report, stored
+from swarmpy.features.stacks.plan.settings import deployment, report, stored
 from swarmpy.model import commands as c
 from swarmpy.model.labels import NAMESPACE_LABEL, routes
 from swarmpy.model.objects import Service, StackSettings
@@ -20,7 +20,7 @@ from swarmpy.plan.declaration import Admitted
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.releases import history
 from swarmpy.plan.releases.route_protection import exposed_route, without_bypasses
-from swarmpy.plan.settings import specs
+from swarmpy.plan.settings import changes, specs
 from swarmpy.plan.settings.routes import protections, with_options
 from swarmpy.state.cluster_state import ClusterState
 

@@ -27,9 +27,9 @@ def apply(state: ClusterState, target: Release, stack: Stack, *, keeps_counts: b
     """
     settings = stored.of(state, stack.name)
     if previous := before_failure(state, stack.name):
-        settings = _with_ended(settings, stored.of_release(state, previous))
+        settings = _with_ended(settings, stored.of_release(previous))
     elif not keeps_counts:
-        counts = {name: count for name, count in stored.of_release(state, target).replicas.items() if count}
+        counts = {name: count for name, count in stored.of_release(target).replicas.items() if count}
         stops = {name: count for name, count in settings.replicas.items() if not count}
         settings = replace(settings, replicas=counts | stops)
     actual = _texts(state, target)

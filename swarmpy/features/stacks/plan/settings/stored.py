@@ -1,22 +1,11 @@
-"""Reads and writes a stack's settings, and migrates what version 0.8.0 stored in their place.
-
-That version kept routes with the repository's options, and found other settings by comparing a stack with its
-last deployment or rollback. Their migration is stored with the stack's first change once the gate is open.
-"""
-
-from collections.abc import Iterator
+"""Reads and writes a stack's settings."""
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.settings import changes
 from swarmpy.model import codec
 from swarmpy.model.errors import InvalidArgument, Unavailable
-from swarmpy.model.labels import routes
-from swarmpy.model.objects import Declared, Override, Release, StackSettings
-from swarmpy.model.specs import service_view
-from swarmpy.plan.levels import gate_is_open
-from swarmpy.plan.releases import history, specs
-from swarmpy.plan.settings.specs import declared_by, initial, routes_in, with_values
+from swarmpy.model.objects import Release, StackSettings
+from swarmpy.plan.settings.specs import initial
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -26,21 +15,12 @@ MAX_BYTES = 128 * 1024
 
 def of(state: ClusterState, stack: str) -> StackSettings:
     """Return a stack's settings."""
-    if (found := state.stack_settings.get(stack)) is not None:
-        return found
-    settings = initial(state, stack)
-    follow = state.follows.get(stack)
-    if follow and follow.settings:
-        labels = follow.settings.routes.items()
-        given = ((f"{stack}_{key}", text) for key, label in labels for text in routes.split_routes(label))
-        settings = changes.with_routes(settings, given)
-    last = next((one for one in reversed(history.releases_of(state, stack)) if one.specs), None)
-    return _with_manual_changes(state, settings, last) if last else settings
+    return state.stack_settings.get(stack) or initial(state, stack)
 
 
-def of_release(state: ClusterState, release: Release) -> StackSettings:
+def of_release(release: Release) -> StackSettings:
     """Return the settings that a release's specs include."""
-    return release.settings or _with_manual_changes(state, StackSettings(id=release.stack), release)
+    return release.settings or StackSettings(id=release.stack)
 
 
 def routed(settings: StackSettings) -> dict[str, str]:
@@ -59,7 +39,7 @@ def put(state: ClusterState, settings: StackSettings) -> list[Put]:
             f"the settings of stack {settings.id} exceed {MAX_BYTES >> 10} KiB: end some that 'swarmpy "
             f"stack settings {settings.id}' lists"
         )
-    return [Put(settings, "settings changed")] if settings != old and gate_is_open(state) else []
+    return [Put(settings, "settings changed")] if settings != old else []
 
 
 def after_removal(state: ClusterState, stack: str) -> list[Change]:
@@ -75,69 +55,4 @@ def after_removal(state: ClusterState, stack: str) -> list[Change]:
 
 def differ(state: ClusterState, settings: StackSettings | None) -> bool:
     """Return whether a deployment needs a release for its settings alone."""
-    return settings is not None and gate_is_open(state) and settings != of(state, settings.id)
-
-
-def attached(state: ClusterState, release: Release, settings: StackSettings | None) -> Release:
-    """Return a new release with the settings that it is going to store."""
-    if settings is None or gate_is_open(state):
-        return replace(release, settings=settings)
-    return replace(release, overrides=tuple(_as_overrides(settings)))
-
-
-def baseline(state: ClusterState, release: Release) -> Release | None:
-    """Return the last deployment or rollback up to this release."""
-    earlier = (
-        one for one in reversed(history.releases_of(state, release.stack)) if one.number <= release.number
-    )
-    return next((one for one in earlier if one.specs and one.source in ("deploy", "rollback")), None)
-
-
-def _with_manual_changes(state: ClusterState, settings: StackSettings, release: Release) -> StackSettings:
-    if (base := baseline(state, release)) is None:
-        return settings
-    deployed = history.specs_of(state, base)
-    for name, kept in sorted(history.specs_of(state, release).items()):
-        own = [item for item in base.overrides if item.service == name]
-        if name in deployed and (own or kept.id not in base.specs):
-            text = specs.text_of(deployed[name])
-            text = with_values(text, _without_overrides(declared_by(service_view(text)), own))
-            settings = changes.with_edit(settings, service_view(text), service_view(specs.text_of(kept)))
-    return settings
-
-
-def _without_overrides(values: Declared, overrides: list[Override]) -> Declared:
-    found = {route.address: route for route in routes_in(values)}
-    for item in overrides:
-        if item.kind == "stopped":
-            values = replace(values, replicas=item.replicas)
-        elif item.kind == "suspended":
-            values = replace(values, suspended=False)
-        elif route := found.get(item.route):
-            found[item.route] = {
-                "maintenance": route._replace(maintenance=False),
-                "max-requests": route._replace(max_requests=item.declared),
-                "deny": route._replace(deny=tuple(one for one in route.deny if one != item.value)),
-            }[item.kind]
-    return replace(values, routes=routes.format_routes(found.values()))
-
-
-def _as_overrides(settings: StackSettings) -> Iterator[Override]:
-    """Yield the settings that version 0.8.0 can keep."""
-    for name, declared in settings.declared.items():
-        if settings.replicas.get(name) == 0:
-            yield Override(service=name, kind="stopped", replicas=declared.replicas or 0)
-        if name in settings.suspended:
-            yield Override(service=name, kind="suspended")
-        in_file = {route.address: route for route in routes_in(declared)}
-        for address, setting in settings.routes.items():
-            if address not in in_file and setting.service != name:
-                continue
-            item = Override(service=name, kind="maintenance", route=address)
-            if setting.options.get("maintenance"):
-                yield item
-            if (limit := setting.options.get("max-requests")) is not None:
-                old = in_file[address].max_requests if address in in_file else 0
-                yield replace(item, kind="max-requests", value="".join(limit) or "0", declared=old)
-            networks = (one for one in setting.options.get("deny", ()) if one != routes.NONE)
-            yield from (replace(item, kind="deny", value=one) for one in networks)
+    return settings is not None and settings != of(state, settings.id)
