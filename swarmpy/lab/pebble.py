@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarmpy.lab.layout import REGISTRY, Lab
-from swarmpy.pki import server_certs
+lazy from swarmpy.pki import server_certs
 
 LIFETIME = 90 * 24 * 3600
 """The lifetime of the certificates that Pebble issues, in seconds."""

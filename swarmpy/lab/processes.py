@@ -230,7 +230,6 @@ def wait_until(condition: Callable[[], bool], seconds: float, message: str) -> N
 def poll_delay(interval: float, started: float) -> float:
     """Return the delay in seconds after a poll that began at `started`.
 
-    On a slow host the delay is at least as long as the poll, so that polling does not starve the awaited
-    work.
+    The delay is at least as long as the poll, so that polling does not starve the awaited work.
     """
-    return interval if timeout_scale() == 1 else max(interval, time.monotonic() - started)
+    return max(interval, time.monotonic() - started)

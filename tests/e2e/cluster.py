@@ -40,36 +40,29 @@ class Cluster:
         self, *args: str, node: str = "m1", check: bool = True, seconds: float = 45, stdin: str = ""
     ) -> CommandResult:
         """Run the swarmpy CLI against a node's daemon."""
-        host = {"SWARMPY_HOST": self.socket(node, "SWARMPY_HOST")}
-        return _run([*self.cli, *args], self.variables | host, check, seconds, stdin)
+        env = self._environment(SWARMPY_HOST=self.socket(node, "SWARMPY_HOST"))
+        return _run([*self.cli, *args], env, check, seconds, stdin)
 
     def docker(
         self, *args: str, node: str = "m1", check: bool = True, seconds: float = 45, stdin: str = ""
     ) -> CommandResult:
         """Run the docker CLI against a node's swarmpy daemon."""
-        host = {"DOCKER_HOST": self.socket(node, "SWARMPY_HOST")}
-        return _run(["docker", *args], self.variables | host, check, seconds, stdin)
+        env = self._environment(DOCKER_HOST=self.socket(node, "SWARMPY_HOST"))
+        return _run(["docker", *args], env, check, seconds, stdin)
 
     def engine(self, *args: str, node: str, check: bool = True, seconds: float = 45) -> CommandResult:
         """Run the docker CLI directly against a node's Engine."""
-        host = {"DOCKER_HOST": self.socket(node, "ENGINE_HOST")}
-        return _run(["docker", *args], self.variables | host, check, seconds)
+        env = self._environment(DOCKER_HOST=self.socket(node, "ENGINE_HOST"))
+        return _run(["docker", *args], env, check, seconds)
 
     def exec_on(self, node: str, *args: str, check: bool = True) -> CommandResult:
         """Run a program on a node."""
-        command = [
-            sys.executable,
-            "-m",
-            "swarmpy",
-            "lab",
-            "exec",
-            "--name",
-            self.lab.name,
-            node,
-            "--",
-            *args,
-        ]
-        return _run(command, {}, check, 45)
+        command = labs.node_command(self.lab, self.lab.node(node), args)
+        return _run(command, nodes.environment(self.lab), check, 45)
+
+    def _environment(self, **host: str) -> dict[str, str]:
+        inherited = {k: v for k, v in os.environ.items() if not k.startswith(("SWARMPY_HOST", "DOCKER_"))}
+        return inherited | self.variables | host
 
     def socket(self, node: str, variable: str) -> str:
         return labs.shell_exports(self.lab, self.lab.node(node))[variable]
@@ -231,15 +224,14 @@ class Cluster:
 
 
 def _run(
-    command: list[str], host_env: dict[str, str], check: bool, seconds: float, stdin: str = ""
+    command: list[str], env: dict[str, str], check: bool, seconds: float, stdin: str = ""
 ) -> CommandResult:
-    env = {k: v for k, v in os.environ.items() if not k.startswith(("SWARMPY_HOST", "DOCKER_"))}
     result = subprocess.run(
         command,
         check=False,
         capture_output=True,
         text=True,
-        env=env | host_env,
+        env=env,
         timeout=seconds * timeout_scale(),
         input=stdin,
     )
@@ -249,12 +241,16 @@ def _run(
 
 
 def wait_until(condition: Callable[[], object], seconds: float, description: str) -> float:
-    """Wait for `condition` and return the seconds taken. The deadline is scaled by `timeout_scale`."""
+    """Wait for `condition` and return the seconds taken. The deadline is scaled by `timeout_scale`.
+
+    Most conditions start a CLI, so a long wait polls less often.
+    """
     started = polled_at = time.monotonic()
     limit = 0.0
     while not condition():
         limit = max(limit, seconds * timeout_scale())  # the host may slow down meanwhile
         assert time.monotonic() - started < limit, f"not within {limit:g} s: {description}"
-        time.sleep(poll_delay(0.05, polled_at))
+        interval = min(0.05 + (time.monotonic() - started) / 20, 0.5)
+        time.sleep(poll_delay(interval, polled_at))
         polled_at = time.monotonic()
     return time.monotonic() - started
