@@ -22,3 +22,14 @@ def adopt_defaults(state: ClusterState) -> Iterator[Put]:
         now = state.at + 1  # later than the creation of every task
         cluster = replace(defaults.with_built_in_repository(now, defaults.adopt(cluster)), upgraded_at=now)
     yield Put(replace(cluster, feature_level=levels.PREVIOUS_LEVEL), "releases were skipped")
+
+
+def require_gateway(state: ClusterState) -> Iterator[Put]:
+    """Mark the snapshot settings as using the gateway, as all now do.
+
+    Those of 0.3.0 lack the mark. Without it, a leader of 0.9.0 may send the credentials to workers.
+    """
+    cluster = state.cluster
+    if cluster is not None and cluster.snapshots is not None and cluster.snapshots.legacy_nodes is None:
+        marked = replace(cluster.snapshots, legacy_nodes=())
+        yield Put(replace(cluster, snapshots=marked), "snapshots use the gateway")

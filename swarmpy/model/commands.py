@@ -1030,10 +1030,6 @@ class RecordSnapshot(Command, frozen=True, kw_only=True, tag="record-snapshot"):
     snapshot: Snapshot
 
 
-class IsolateSnapshots(Command, frozen=True, kw_only=True, tag="isolate-snapshots"):
-    """Stop giving the repository's credentials to workers. The leader sends it."""
-
-
 class PlaceSnapshots(Command, frozen=True, kw_only=True, tag="place-snapshots"):
     """Replace the holders of a directory of the built-in repository, if they are still those in `previous`.
 
@@ -1046,7 +1042,7 @@ class PlaceSnapshots(Command, frozen=True, kw_only=True, tag="place-snapshots"):
     when_idle: bool = False
 
 
-SnapshotCommand = PlaceSnapshots | ConfigureSnapshots | StartSnapshot | RecordSnapshot | IsolateSnapshots
+SnapshotCommand = PlaceSnapshots | ConfigureSnapshots | StartSnapshot | RecordSnapshot
 
 ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages | ExpireImages
 

@@ -42,3 +42,9 @@ def test_a_restore_suspends_only_a_repository_that_the_original_had(version, is_
     )
     restored = restore(state.at + 1, state, manager, "192.0.2.9:2377", DEFAULT_GRACE, RULES)
     assert restored.cluster.snapshots.suspended == is_suspended
+
+
+def test_snapshot_settings_that_gave_workers_the_credentials_use_the_gateway():
+    settings = stored_state("0.3.0").cluster.snapshots
+    assert settings.legacy_nodes is None
+    assert convert(stored_state("0.3.0")).state.cluster.snapshots == replace(settings, legacy_nodes=())

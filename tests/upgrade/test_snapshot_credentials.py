@@ -1,7 +1,6 @@
-"""A cluster with 0.3.0's snapshot settings goes on taking snapshots, with and without rclone."""
+"""A cluster with 0.3.0's snapshot settings restores its snapshots and takes new ones through the gateway."""
 
 import os
-import shutil
 
 import pytest
 
@@ -10,7 +9,6 @@ from tests.e2e.cluster import Cluster, wait_until
 from tests.upgrade import release
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.restic]
-WARNING = "Workers get the repository's credentials"
 
 
 @pytest.fixture
@@ -20,7 +18,7 @@ def lab():
 
 
 @pytest.mark.timeout(450)
-def test_snapshots_go_on_without_rclone_and_use_the_gateway_once_it_is_installed(lab):
+def test_old_and_new_snapshots_go_through_the_gateway(lab):
     def write(text):
         cluster.swarmpy("exec", "notes", "sh", "-c", f"echo {text} >/data/file")
 
@@ -30,13 +28,7 @@ def test_snapshots_go_on_without_rclone_and_use_the_gateway_once_it_is_installed
         cluster.wait_running("notes", 1)
         return cluster.swarmpy("exec", "notes", "cat", "/data/file").stdout.strip()
 
-    def save(text):
-        """Return whether the volume has a repository of its own, and whether `status` warns."""
-        write(text)
-        assert "is complete" in cluster.swarmpy("snapshot", "create", seconds=200).stdout
-        return (repository / "volumes").exists(), WARNING in cluster.swarmpy("status", check=False).stdout
-
-    repository, rclone = lab.folder / "repository", shutil.which("rclone")
+    repository = lab.folder / "repository"
     wrapper = release.check_out(lab.folder / "release", "0.3.0")
     release.form(lab, wrapper)
     cluster = Cluster(lab, wrapper)
@@ -49,7 +41,6 @@ def test_snapshots_go_on_without_rclone_and_use_the_gateway_once_it_is_installed
     cluster.swarmpy("snapshot", "create", seconds=200)
 
     cluster = Cluster(lab)
-    cluster.exec_on("m1", "mount", "--bind", "/dev/null", rclone)
     for name in ("m1", "w1"):
         cluster.kill(name, "daemon")
     cluster.start_all()
@@ -57,9 +48,8 @@ def test_snapshots_go_on_without_rclone_and_use_the_gateway_once_it_is_installed
         lambda: not cluster.swarmpy("exec", "notes", "true", check=False).returncode, 60, "w1 is connected"
     )
     assert restored() == "old"
-    assert save("direct") == (False, True)
-
-    cluster.exec_on("m1", "umount", rclone)
-    assert restored() == "direct", "the worker reads 0.3.0's layout through the gateway"
-    assert save("relayed") == (True, False)
+    assert not (repository / "volumes").exists()
+    write("relayed")
+    assert "is complete" in cluster.swarmpy("snapshot", "create", seconds=200).stdout
+    assert (repository / "volumes").exists()
     assert restored() == "relayed"

@@ -79,14 +79,9 @@ class SnapshotSettings(StrictStruct, frozen=True, kw_only=True):
     verify_weeks: int = 0
     """In how many weekly parts the repository is read back; 0 for the default, -1 for never."""
     legacy_nodes: tuple[str, ...] | None = None
-    """None in settings that 0.3.0 stored, until the gateway first works. The IDs are no longer used."""
+    """Only migrations/cluster.py uses it."""
     password_shown: bool = False
     """Whether an admin has asked for the password, to keep it elsewhere."""
-
-    @property
-    def uses_gateway(self) -> bool:
-        """Whether nodes store volumes through the leader. Otherwise all of them get the credentials."""
-        return self.legacy_nodes is not None
 
 
 LeftOut = Literal["", "size", "remote", "device", "system"]
@@ -117,7 +112,7 @@ class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):
     local: bool = False
     """Whether it is not stored yet, so that only the node's local copy has it."""
     snapshot_id: str = ""
-    """The short ID of the snapshot that stored it. It is empty until a cluster of 0.9.0 has taken one."""
+    """The short ID of the snapshot that stored it. It is "" if that is unknown."""
     stack: str = ""
     """As in `SavedVolume`, if `snapshot_id` is set."""
     empty: bool = False

@@ -68,7 +68,7 @@ class SaveParams(msgspec.Struct, frozen=True, kw_only=True):
     """Stores volumes as they are at one instant. The timeouts are in seconds."""
 
     repository: Repository | None = None
-    """The repository for all volumes, if the node does not use the gateway."""
+    """The repository for all volumes, in place of the gateway. Only the previous release sends it."""
     repositories: dict[str, Repository] = {}
     """By volume, at the gateway."""
     host: str

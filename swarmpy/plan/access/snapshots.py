@@ -13,7 +13,7 @@ HIDDEN_CAUSE = "ask an admin for the cause"
 def redacted_settings(settings: SnapshotSettings) -> SnapshotSettings:
     """Keep only what decides whether a volume is stored. Without a schedule, no snapshot seems overdue."""
     repository = Repository(location="", password="")
-    return SnapshotSettings(repository=repository, exclude=settings.exclude, legacy_nodes=())
+    return SnapshotSettings(repository=repository, exclude=settings.exclude)
 
 
 def is_redacted(settings: SnapshotSettings) -> bool:

@@ -27,9 +27,7 @@ def adopt(cluster: Cluster) -> Cluster:
 
 def built_in_snapshots(now: int, repository: Repository) -> SnapshotSettings:
     """Return the settings with which the built-in repository starts."""
-    return SnapshotSettings(
-        repository=repository, schedule=SNAPSHOT_SCHEDULE, keep=BUILT_IN_KEEP, since=now, legacy_nodes=()
-    )
+    return SnapshotSettings(repository=repository, schedule=SNAPSHOT_SCHEDULE, keep=BUILT_IN_KEEP, since=now)
 
 
 def with_built_in_repository(now: int, cluster: Cluster) -> Cluster:

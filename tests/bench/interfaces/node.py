@@ -42,7 +42,7 @@ from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.wireguard.feature import WireGuard
 from swarmpy.model import codec
-from swarmpy.model.commands import IsolateSnapshots
+from swarmpy.model.commands import RebalanceServices
 from swarmpy.model.snapshots import DATA_DIRECTORY
 from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
 from swarmpy.node.dependencies import Interface
@@ -155,7 +155,7 @@ class Backdoor(Feature):
 
     def rules(self) -> Rules:
         def amend(_now: int, _state: object, command: object, admitted: Admitted) -> Admitted:
-            return (list(self._changes), admitted[1]) if isinstance(command, IsolateSnapshots) else admitted
+            return (list(self._changes), admitted[1]) if isinstance(command, RebalanceServices) else admitted
 
         return Rules(amendments=(amend,))
 
@@ -184,9 +184,9 @@ class Backdoor(Feature):
         return web.json_response(work)
 
     async def put(self, request: web.Request) -> web.Response:
-        """Commit the changes in place of those of a command that nothing else sends."""
+        """Commit the changes in place of those of a command that the benchmark does not send."""
         self._changes = codec.decode_any(tuple[Put, ...], await request.read())
-        await self._api.control().submit(IsolateSnapshots())
+        await self._api.control().submit(RebalanceServices(plans={}))
         return web.Response()
 
 

@@ -136,7 +136,7 @@ def test_a_failed_snapshot_is_reported_at_once_and_turning_snapshots_off_is_no_r
     original = cluster.state.cluster
     failed = Snapshot(id="s", state="failed", errors=("no space",))
     cluster.put(
-        Put(replace(original, snapshots=SnapshotSettings(repository=REPOSITORY, legacy_nodes=()))),
+        Put(replace(original, snapshots=SnapshotSettings(repository=REPOSITORY))),
         Put(failed),
     )
     assert cluster.wait(2) == ["Snapshot failed"]

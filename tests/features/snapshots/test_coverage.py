@@ -41,7 +41,7 @@ class Cluster(VolumeHarness):
 
     def configure(self, **fields):
         repository = Repository(location="built-in", password="p")
-        fields |= {"schedule": "@hourly", "since": self.now, "legacy_nodes": ()}
+        fields |= {"schedule": "@hourly", "since": self.now}
         self.settings = SnapshotSettings(repository=repository, **fields)
         self.put(Put(replace(self.state.cluster, snapshots=self.settings)))
 

@@ -6,7 +6,6 @@ import hashlib
 import json
 from contextlib import asynccontextmanager
 from itertools import count
-from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -14,7 +13,6 @@ from msgspec.structs import replace
 
 from swarmpy.features.snapshots.leader import capture
 from swarmpy.features.snapshots.plan import schedule, status, verification
-from swarmpy.features.snapshots.plan.problems import snapshot_problems
 from swarmpy.features.snapshots.port.live_volumes import CopyLocks, Writer
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, ResticError, Saved
 from swarmpy.model.commands import (
@@ -536,27 +534,18 @@ def test_no_worker_is_sent_the_credentials(db):
     db.run(scenario)
 
 
-def test_settings_of_0_3_keep_their_snapshots_until_the_leader_has_rclone(db):
-    async def missing(_storage):
+def test_a_leader_without_rclone_sends_no_worker_the_credentials(db):
+    async def missing(*_arguments):
         raise ResticError("rclone is not installed")
-
-    async def snapshot():
-        informed = record_credentials(db)
-        assert (await db.snapshot()).state == "complete"
-        (manifest,) = db.check_manifests()
-        assert len(db.stored) == 1 + len(manifest.restic_ids), "both layouts expire by the one policy"
-        problems = snapshot_problems(SimpleNamespace(state=await db.state(), wall=db.now()))
-        layouts = {bool(one.directory) for one in manifest.volumes}
-        return informed & {"w1", "w2"}, layouts, [one.subject for one in problems]
 
     async def scenario():
         await db.deploy()
-        await db.submit(ConfigureSnapshots(settings=None))
         await db.configure()
-        installed, db.gateway.check = db.gateway.check, missing
-        assert await snapshot() == ({db.source}, {False}, ["credentials"])
-        db.gateway.check = installed
-        assert await snapshot() == (set(), {True}, [])
+        informed = record_credentials(db)
+        db.gateway.check = db.gateway.repositories = missing
+        run = await db.snapshot()
+        assert (run.state, "rclone is not installed" in run.errors[0]) == ("failed", True)
+        assert informed.isdisjoint({"w1", "w2"})
 
     db.run(scenario)
 

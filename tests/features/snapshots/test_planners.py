@@ -16,7 +16,7 @@ from swarmpy.features.snapshots.plan import (
 )
 from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.features.snapshots.plan.problems import snapshot_problems
-from swarmpy.model.commands import ConfigureSnapshots, IsolateSnapshots, RecordSnapshot
+from swarmpy.model.commands import RecordSnapshot
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import (
     Cluster,
@@ -147,15 +147,6 @@ def test_selection_leaves_out_only_what_it_says_and_joins_the_volumes_of_a_conta
 def test_a_volume_that_no_engine_would_report_is_not_stored(volume):
     found = selection.select(state_with(GOOD), SETTINGS, {"m": [volume]})
     assert (found.groups, list(found.errors)) == ([], [(volume.name, "m")])
-
-
-def test_new_settings_cannot_turn_the_gateway_off():
-    state = state_with(GOOD)
-    assert not state.cluster.snapshots.uses_gateway
-    for command in (IsolateSnapshots(), ConfigureSnapshots(settings=SETTINGS)):
-        changes, _ = RULES.table.find(command).admit(NOON, state, command)
-        state = state.with_changes(changes, state.version + 1, NOON)
-        assert state.cluster.snapshots.uses_gateway
 
 
 def test_retention_keeps_what_a_manifest_or_a_restore_needs():

@@ -32,7 +32,7 @@ class Sites(VolumeHarness):
     def __init__(self):
         super().__init__(new=True)
         repository = Repository(location="built-in", password="p")
-        self.settings = SnapshotSettings(repository=repository, schedule="@hourly", legacy_nodes=())
+        self.settings = SnapshotSettings(repository=repository, schedule="@hourly")
         self.put(Put(replace(self.state.cluster, snapshots=self.settings)))
 
     def add(self, name, *mounts, replicas=1, node="==w1", labels=None):

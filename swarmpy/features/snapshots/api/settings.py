@@ -72,7 +72,7 @@ def updated(
         initial = built_in_snapshots(now, repository)
     base = old or initial
     if base.repository.is_built_in != repository.is_built_in:  # each kind has defaults of its own
-        base = replace(base, schedule=initial.schedule, keep=initial.keep, legacy_nodes=())
+        base = replace(base, schedule=initial.schedule, keep=initial.keep)
     names = (
         "schedule",
         "timezone",
@@ -112,7 +112,6 @@ async def configure(context: ApiContext, restic: Restic, update: Update, request
         if is_new and not update.force:
             await _refuse_own_disk(restic, state, new.repository)
         result = await _test(context, restic, state, new.repository, may_create=is_new)
-        new = replace(new, legacy_nodes=())  # the test has shown that the gateway works
         if result["created"] and update.keep is None and not new.keep:  # otherwise it would fill its storage
             new = replace(new, keep=NEW_REPOSITORY_KEEP)
     if result["failed"] and not update.force:
@@ -134,7 +133,7 @@ async def _follow_password(
     restic: Restic, state: ClusterState, old: SnapshotSettings | None, new: SnapshotSettings
 ) -> None:
     """Give the volumes' repositories the main repository's password, if the user has changed that."""
-    if old is None or not old.uses_gateway or old.repository.location != new.repository.location:
+    if old is None or old.repository.location != new.repository.location:
         return
     if old.repository.password == new.repository.password:
         return

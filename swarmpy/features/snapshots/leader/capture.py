@@ -259,10 +259,8 @@ class Capture:
         if found and found[-1].id != self._previous_id:
             self._previous_id = found[-1].id
             self._previous = await read_manifest(self._restic, self._repository, self._previous_id)
-        entries = self._previous.volumes if self._previous else ()
-        if self._settings.uses_gateway or any(entry.directory for entry in entries):
-            repositories = await VolumeRepositories.find(self._restic, self._repository, self._cluster_id)
-            self._listed = {item.id: item for item in repositories.snapshots()} | self._listed
+        repositories = await VolumeRepositories.find(self._restic, self._repository, self._cluster_id)
+        self._listed = {item.id: item for item in repositories.snapshots()} | self._listed
         return sorted(self._listed.values(), key=lambda item: (item.time, item.id))
 
     async def _open(self) -> None:
@@ -270,14 +268,13 @@ class Capture:
         present = {item.id for item in await self._read_repository()}
         previous_entries = self._previous.volumes if self._previous else ()
         for entry in previous_entries:
-            if entry.restic_id in present and bool(entry.directory) == self._settings.uses_gateway:
+            if entry.restic_id in present and entry.directory:
                 is_idle = (
                     entry.fingerprint and self._listed[entry.restic_id].time < self._run.started_at - DAY
                 )
                 method = ss.UNCHANGED if is_idle else entry.method  # which gives its copy up
-                fingerprint = entry.fingerprint if entry.directory else ""
                 self._parents[entry.node_id][entry.name] = ss.Parent(
-                    entry.restic_id, method, fingerprint, entry.size
+                    entry.restic_id, method, entry.fingerprint, entry.size
                 )
         self._opened.set()
         self._activities.pop("", None)
@@ -368,8 +365,6 @@ class Capture:
             changing=tuple(sorted(changing)),
             holds=local_copies.on_node(self._resources.state(), node_id, self._run),
         )
-        if not self._settings.uses_gateway:
-            return Part(node, replace(params, repository=self._repository), (), self._activities)
         grants = [
             Grant(self._repository, volume_directory(self._cluster_id, node_id, name)) for name in names
         ]
@@ -438,7 +433,7 @@ async def take_step(parts: list[Part], step: Callable[[Part], Awaitable[None]]) 
 
 
 class Part:
-    """The leader's end of one `SAVE` stream. With the gateway, there is a grant for each volume."""
+    """The leader's end of one `SAVE` stream. It has a grant for each volume."""
 
     def __init__(
         self, node: Node, params: ss.SaveParams, grants: Sequence[Grant], activities: dict[str, str]
@@ -489,10 +484,9 @@ class Part:
         self._activities.pop(self._key, None)
 
     async def _grant(self, resources: Resources) -> dict[str, Repository]:
-        if self._grants:
-            granting = granted(resources.open_stream, resources.restic.gateway, self.node, self._grants)
-            access = await self._exit.enter_async_context(granting)
-            self._access = dict(zip(self.params.volumes, access, strict=True))
+        granting = granted(resources.open_stream, resources.restic.gateway, self.node, self._grants)
+        access = await self._exit.enter_async_context(granting)
+        self._access = dict(zip(self.params.volumes, access, strict=True))
         return {key: one.repository for key, one in self._access.items()}
 
     async def freeze(self, parents: dict[str, ss.Parent], *, alone: bool) -> None:

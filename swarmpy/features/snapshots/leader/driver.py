@@ -16,7 +16,6 @@ from swarmpy.features.snapshots.leader.retention import Retention
 from swarmpy.features.snapshots.leader.scoped_capture import ScopedCapture
 from swarmpy.features.snapshots.plan import retention, schedule, scopes, uploads, verification
 from swarmpy.features.snapshots.port.restic import ResticError
-from swarmpy.features.snapshots.streams.gateway import isolate
 from swarmpy.features.snapshots.streams.locks import clear_locks
 from swarmpy.features.snapshots.streams.nodes import release_copies
 from swarmpy.features.snapshots.streams.repository import manifests, read_manifest
@@ -157,8 +156,6 @@ class SnapshotDriver:
         activities[""] = "opening the repository"
         await self._turns.create(self._restic, settings.repository)
         await self._clear_locks(settings.repository)
-        await isolate(self._leader.state, self._restic.gateway, self._leader.submit)
-        settings = schedule.settings_of(self._leader.state) or settings
         volumes = await self._volume_repositories(settings)
         await volumes.clear_locks(self._resources.open_stream, list(self._leader.state.nodes))
         report = partial(activities.__setitem__, "")
@@ -173,8 +170,6 @@ class SnapshotDriver:
 
     async def _volume_repositories(self, settings: SnapshotSettings) -> VolumeRepositories:
         assert self._leader.state.cluster is not None
-        if not settings.uses_gateway:
-            return VolumeRepositories(self._restic, settings.repository, self._leader.state.cluster.id, {})
         return await VolumeRepositories.find(self._restic, settings.repository, self._leader.state.cluster.id)
 
     async def _follow(

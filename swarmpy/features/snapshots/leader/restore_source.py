@@ -3,10 +3,9 @@
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
-from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.port.gateway import Gateway, Grant
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
-from swarmpy.features.snapshots.streams.gateway import granted, isolate, storage_of, with_cause
+from swarmpy.features.snapshots.streams.gateway import granted, storage_of, with_cause
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.ids import derive_id
@@ -26,17 +25,15 @@ async def readable(
 ) -> AsyncIterator[tuple[Repository, str]]:
     """Yield the repository and the restic ID that the node is to read. Raises ClusterError.
 
-    A snapshot of 0.3.0 shares its key with the cluster state, so a worker reads a copy. A manager reads the
-    storage itself, unless the gateway must hide damaged files from its restic.
+    A snapshot in the main repository shares its key with the cluster state, so a worker reads a copy. A
+    manager reads the storage itself, unless the gateway must hide damaged files from its restic.
     """
-    settings = settings_of(state)
     storage = await storage_of(gateway, state, restore)
     damaged = frozenset[str]()
     if restore.directory:
         with suppress(ResticError):  # restic may succeed all the same, and otherwise says what is wrong
             damaged = await gateway.damaged_indexes(storage, restore.directory)
-    gets_credentials = node.role is Role.MANAGER or (settings is not None and not settings.uses_gateway)
-    if gets_credentials and not damaged and not storage.is_built_in:
+    if node.role is Role.MANAGER and not damaged and not storage.is_built_in:
         yield within(storage, restore.directory), restore.snapshot
         return
     async with AsyncExitStack() as stack:
@@ -78,7 +75,6 @@ async def staged(
             await expect(stream, "staged")
             yield stream
         return
-    await isolate(leader.state, restic.gateway, leader.submit)
     async with AsyncExitStack() as streams:
         async with readable(leader.open_stream, restic.gateway, leader.state, node, restore) as source:
             params = RestoreParams(repository=source[0], snapshot=source[1], target=target, as_copy=as_copy)

@@ -80,8 +80,7 @@ class Retention:
         last = self._run if self._run.restic_id else latest_stored(self._leader.state)
         if last is not None and not any(item.id.startswith(last.restic_id) for item in stored):
             raise ResticError("the repository's listing lacks the snapshot that was stored last")
-        if self._settings.uses_gateway:
-            self._volumes = await VolumeRepositories.find(self._restic, self._repository, self._cluster_id)
+        self._volumes = await VolumeRepositories.find(self._restic, self._repository, self._cluster_id)
         self._stored = sorted([*stored, *self._volumes.snapshots()], key=lambda item: item.time)
 
     def _in_use(self) -> list[str]:

@@ -41,11 +41,6 @@ def _admit_record(_now: int, state: ClusterState, command: c.RecordSnapshot) -> 
     return _record(state, command.snapshot), c.Result(id=command.snapshot.id)
 
 
-def _admit_isolate(now: int, state: ClusterState, _command: c.IsolateSnapshots) -> Admitted:
-    settings = settings_of(state)
-    return _configure(now, state, replace(settings, legacy_nodes=())) if settings else [], c.Result()
-
-
 def _admit_place(_now: int, state: ClusterState, command: c.PlaceSnapshots) -> Admitted:
     if holders_of(state, command.directory) != command.previous or (command.when_idle and is_busy(state)):
         raise FailedPrecondition("the built-in repository has changed meanwhile: try again")
@@ -100,16 +95,11 @@ def check_settings(settings: SnapshotSettings) -> None:
 
 
 def _configure(now: int, state: ClusterState, settings: SnapshotSettings | None) -> list[Change]:
-    """Store the snapshot settings, and forget the known snapshots if the repository has changed.
-
-    Once the gateway is in use, new settings cannot turn it off.
-    """
+    """Store the snapshot settings, and forget the known snapshots if the repository has changed."""
     cluster = require_cluster(state)
     old = settings_of(state)
     if settings is not None:
         check_settings(settings)
-        if old is not None and old.uses_gateway:
-            settings = replace(settings, legacy_nodes=())
     if (built_in := cluster.built_in) is not None:
         in_use = settings is not None and settings.repository.is_built_in
         retired_at = 0 if in_use else built_in.retired_at or now
@@ -177,5 +167,4 @@ COMMANDS = (
     Declaration(c.StartSnapshot, _admit_start, Permission.OWN_DATA, audit=ROUTINE),
     Declaration(c.RecordSnapshot, _admit_record, audit=ROUTINE),
     Declaration(c.PlaceSnapshots, _admit_place, audit=ROUTINE),
-    Declaration(c.IsolateSnapshots, _admit_isolate),
 )

@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import partial
 
-from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
 from swarmpy.plan.volumes.waits import listed
@@ -64,16 +63,6 @@ def snapshot_problems(facts: Facts) -> Iterator[Problem]:
             label="Expired snapshots not removed",
             detail=cleanup.retention_error[:MAX_DETAIL_LENGTH],
             fix="check that the credentials may delete from the repository; the next snapshot tries again",
-        )
-    workers = sorted(node.hostname for node in state.nodes if node.role is not Role.MANAGER)
-    if workers and not settings.uses_gateway:
-        yield problem(
-            subject="credentials",
-            severity="warning",
-            label="Workers get the repository's credentials",
-            detail=f"{', '.join(workers)} can read and delete all snapshots"[-MAX_DETAIL_LENGTH:],
-            fix="install rclone on the managers, run 'swarmpy snapshot configure --test', and then replace "
-            "the credentials",
         )
 
 

@@ -1,15 +1,12 @@
-"""Opens the gateway for a node, and switches an upgraded cluster to it. See docs/design/snapshots.md."""
+"""Opens the gateway for a node. See docs/design/snapshots.md."""
 
-import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 
 from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
-from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.port.gateway import Access, Gateway, Grant
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model.calls import Empty
-from swarmpy.model.commands import AnyCommand, IsolateSnapshots, Result
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Node, Repository, VolumeRestore
 from swarmpy.model.streams.snapshots import RELAY
@@ -17,8 +14,6 @@ from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.volumes.saved import repositories
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, open_call
-
-logger = logging.getLogger(__name__)
 
 
 @asynccontextmanager
@@ -38,23 +33,6 @@ def with_cause(error: str, access: Access | None) -> str:
     return (
         f"the manager cannot use the storage: {access.error} ({error})" if access and access.error else error
     )
-
-
-async def isolate(
-    state: ClusterState, gateway: Gateway, submit: Callable[[AnyCommand], Awaitable[Result]]
-) -> None:
-    """Switch settings of 0.3.0 to the gateway, so that workers get no more credentials. Raises ClusterError.
-
-    The switch waits until rclone can reach the storage, because snapshots would otherwise stop.
-    """
-    if (settings := settings_of(state)) is None or settings.uses_gateway:
-        return
-    try:
-        await gateway.check(settings.repository)
-    except ResticError as error:
-        logger.warning("workers still get the repository's credentials: error=%r", str(error))
-    else:
-        await submit(IsolateSnapshots())
 
 
 async def storage_of(gateway: Gateway, state: ClusterState, restore: VolumeRestore) -> Repository:
