@@ -39,6 +39,7 @@ from swarmpy.state.table import changed_ids
 
 TASK_BATCH_SIZE, YIELD_EVERY = 1000, 50
 """Tasks, and nodes or services, processed between yields."""
+_EMPTY_STATE = ClusterState()
 
 
 class ServiceCache:
@@ -75,7 +76,8 @@ class PlannerCache:
         self.node_set = NodeSet(self._failed_tasks)
         self.unrecorded: dict[str, Task] = {}
         """Tasks that ran and whose volumes or bind sources are not on record, by ID."""
-        self._state = ClusterState()
+        self.state = _EMPTY_STATE
+        """The committed state or draft that the indexes describe."""
         self._ingress_key: object = None
         self._usable_nodes: set[str] = set()
         """IDs of the nodes on which all tasks may remain."""
@@ -165,8 +167,8 @@ class PlannerCache:
 
     def sync(self, state: ClusterState) -> Iterator[None]:
         """Apply the differences in `state`, a committed state or a draft, yielding periodically."""
-        old = self._state
-        self._state = state
+        old = self.state
+        self.state = state
         if old is state:
             return
         networks_changed = old.networks is not state.networks and self._sync_networks(old, state)
@@ -272,7 +274,7 @@ class PlannerCache:
         """Start an empty slot index for a new, removed or unknown service. The caller indexes its tasks."""
         self.timers.drop(service_id)
         self.services[service_id] = cached = ServiceCache(service, SlotIndex(self._usable_nodes))
-        self._mark_dirty(service_id, cached, self._state.nodes.rows if cached.per_node else ())
+        self._mark_dirty(service_id, cached, self.state.nodes.rows if cached.per_node else ())
 
     def _index_tasks(self, service_id: str, changed: TaskChanges) -> Iterator[None]:
         """Apply task changes to the service's slot index."""
@@ -361,7 +363,7 @@ class PlannerCache:
         self.dirty_services[service_id] = cached
         self._requeue_slots(service_id, cached.slot_index.slots)
         if cached.per_node:
-            self._mark_dirty(service_id, cached, list(self._state.nodes.rows))
+            self._mark_dirty(service_id, cached, list(self.state.nodes.rows))
 
     def _mark_nodes_dirty(self, nodes: Iterable[str]) -> None:
         node_ids = set(nodes)

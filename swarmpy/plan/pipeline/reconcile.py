@@ -408,9 +408,14 @@ def _run_steps(now: int, state: ClusterState, cache: PlannerCache, limit: int) -
     wake_times: list[int | None] = []
     yield from cache.begin_plan(now, state)
     for number, step in enumerate(STEPS):
-        if step.cluster is None:
-            yield from cache.sync(draft)
-        result = yield from _StepRunner(number, step, now, draft, cache, limit).run()
+        if step.cluster is not None:
+            result = step.cluster(now, draft)
+        else:
+            if cache.state is not draft:
+                yield from cache.sync(draft)
+            if _is_idle(number, step, cache):
+                continue
+            result = yield from _StepRunner(number, step, now, draft, cache, limit).run()
         if len(result.changes) > limit:
             result = Plan(addresses.truncate_changes(result.changes, limit), now)
         wake_times.append(result.wake_at)
@@ -426,7 +431,16 @@ def _run_steps(now: int, state: ClusterState, cache: PlannerCache, limit: int) -
     return Plan(addresses.order_cursors_first(coalesce(state, changes)), earliest(wake_times))
 
 
-@dataclass(frozen=True, slots=True)
+def _is_idle(number: int, step: Step, cache: PlannerCache) -> bool:
+    """Return whether a step has no service or node to visit. That is true of most steps in most plans."""
+    if step.service is not None or step.slot is not None or step.services is not None:
+        return not cache.dirty_services and not cache.queues.get(number)
+    if step.node is not None or step.removed_node is not None or step.nodes is not None:
+        return not cache.dirty_nodes and not cache.queues.get(number)
+    return False
+
+
+@dataclass(slots=True)
 class _StepRunner:
     """Runs one step of one plan. It stops only when it exceeds the change limit, so the result does not
     depend on how many unchanged objects it visits. Remaining work stays queued.
@@ -444,8 +458,6 @@ class _StepRunner:
         now = self.now
         state = self.state
         cache = self.cache
-        if step.cluster is not None:
-            return step.cluster(now, state)
         if step.node_set is not None:
             return (yield from step.node_set(now, state, cache.node_set, self.limit + 1))
         if step.unallocated is not None:
@@ -463,6 +475,8 @@ class _StepRunner:
         if step.node is not None or step.removed_node is not None:
             return (yield from self._run_nodes())
         yield from self._enqueue_dirty()
+        if not cache.queues[self.number]:
+            return EMPTY_PLAN
         return (yield from self._run_services())
 
     def _run_batch(self, planner: BatchAllocatorFunc, table: Table[Node] | Table[Service]) -> PlanSteps:

@@ -27,6 +27,9 @@ class WorkQueue:
             heappush(self._ids, service_id)
         self._slot_keys[service_id] = existing | slot_keys if existing else slot_keys
 
+    def __bool__(self) -> bool:
+        return bool(self._ids)
+
     def __iter__(self) -> Iterator[tuple[str, Set[SlotKey]]]:
         """Pop entries in order. The caller must process or requeue each one."""
         while self._ids:
