@@ -62,11 +62,14 @@ def spec(
 
 
 class PlanHarness:
-    """A cluster state and clock, with operations that change them. `planner` runs after each operation."""
+    """A cluster state and clock, with operations that change them.
 
-    def __init__(self, *nodes: Node, planner: Planner = reconcile.plan, history: int = 5) -> None:
+    `planner` runs after each operation. The default is the incremental one, as on a leader.
+    """
+
+    def __init__(self, *nodes: Node, planner: Planner | None = None, history: int = 5) -> None:
         self.now = START
-        self.planner = planner
+        self.planner = planner or reconcile.Planner().plan
         self.state = ClusterState().with_changes(
             [Put(make_cluster(TaskHistoryRetentionLimit=history)), *(Put(node) for node in nodes)], 1, START
         )

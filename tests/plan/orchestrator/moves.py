@@ -18,7 +18,8 @@ def checked_planner():
     def plan(now, state):
         result = reconcile.plan(now, state)
         assert incremental.plan(now, state) == result
-        assert not reconcile.plan(now, state.with_changes(result.changes, state.version + 1, now)).changes
+        if result.changes:
+            assert not reconcile.plan(now, state.with_changes(result.changes, state.version + 1, now)).changes
         return result
 
     return plan

@@ -43,7 +43,7 @@ class Site(PlanHarness):
 
     def __init__(self, history=5, **settings):
         nodes = (make_node(name, feature_level=FEATURE_LEVEL) for name in ("w1", "w2", "w3"))
-        super().__init__(*nodes, planner=reconcile.Planner().plan, history=history)
+        super().__init__(*nodes, history=history)
         self.configure(**{"health_grace": True, "volume_affinity": "auto"} | settings)
         self.broken = set()  # services whose check fails in any container
         self.deadlocked = set()  # tasks

@@ -21,14 +21,14 @@ class Cluster(PlanHarness):
 
     def __init__(self):
         super().__init__(*(make_node(name) for name in ("w1", "w2", "w3")))
-        self.planner = reconcile.Planner().plan
         self.hung = set()
 
     def plan(self):
         expected = reconcile.plan(self.now, self.state)
         result = super().plan()
         assert result.changes == expected.changes
-        assert not reconcile.plan(self.now, self.state).changes
+        if result.changes:
+            assert not reconcile.plan(self.now, self.state).changes
         return result
 
     def _next_state(self, task):

@@ -50,7 +50,8 @@ class VolumeHarness(PlanHarness):
         assert self._incremental.plan(now, state) == plan
         assert self._incremental.plan(now, state) == plan
         after = state.with_changes(plan.changes, state.version + 1, now)
-        assert not reconcile.plan(now, after).changes
+        if plan.changes:
+            assert not reconcile.plan(now, after).changes
         assert [*check(after), *check_transition(state, after)] == []
         return plan
 
