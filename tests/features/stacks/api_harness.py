@@ -1,14 +1,13 @@
 """Deploys releases of the stack `shop` through the API of an in-memory cluster."""
 
-import asyncio
 import base64
-import sys
 
 from msgspec.structs import replace
 
 from swarmpy.model.commands import AdvanceRelease
 from swarmpy.plan.releases import history
 from swarmpy.state.changes import Put
+from tests.cli.in_thread import run_in_thread
 
 LABELS = {"com.docker.stack.namespace": "shop"}
 PATH = "/swarmpy/v1/stacks/shop"
@@ -45,7 +44,5 @@ async def deploy(rig, version, **fields):
 
 
 async def stack(rig, *words):
-    pipe, command = asyncio.subprocess.PIPE, ("-m", "swarmpy", "-H", f"unix://{rig.socket}", "stack")
-    process = await asyncio.create_subprocess_exec(sys.executable, *command, *words, stdout=pipe, stderr=pipe)
-    out, err = await process.communicate()
-    return process.returncode, (out + err).decode()
+    result = await run_in_thread("-H", f"unix://{rig.socket}", "stack", *words)
+    return result.code, result.out + result.err

@@ -15,6 +15,7 @@ import pytest
 
 from tests.api.conftest import Rig
 from tests.cli.conftest import ROOT, CommandResult
+from tests.cli.in_thread import run_in_thread
 
 USERS, LISTENER = "/swarmpy/v1/users", "/swarmpy/v1/listener"
 Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -95,7 +96,7 @@ class Remote:
         return await self.run(sys.executable, "-m", "swarmpy", *words, **more)
 
     async def local(self, *words: str) -> CommandResult:
-        return await self.swarmpy("-H", f"unix://{self.rig.socket}", *words)
+        return await run_in_thread("-H", f"unix://{self.rig.socket}", *words)
 
 
 @pytest.fixture
