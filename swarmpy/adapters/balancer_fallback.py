@@ -19,7 +19,7 @@ def preferred_name(disk: Disk, *, in_cluster: bool) -> str:
     """Return the load balancer to try first: IPVS on a new node, and otherwise the one that it has used."""
     if not in_cluster:
         return "ipvs"
-    return _read_choice(disk) or "nftables"  # versions before 0.3.0 preferred it and recorded nothing
+    return _read_choice(disk) or "nftables"  # a member without a record has only used nftables
 
 
 def _read_choice(disk: Disk) -> str:

@@ -5,7 +5,7 @@ from typing import Any
 
 from swarmpy import __version__
 from swarmpy.client.api import ApiError
-from swarmpy.host.versions import PREVIOUS_RELEASE, is_before_previous
+from swarmpy.host.versions import FIRST_RELEASE, PREVIOUS_RELEASE, is_before_previous
 from swarmpy.model import new_defaults
 from swarmpy.model.labels.settings import AFFINITY, ROTATION, SETTINGS, THRESHOLD
 
@@ -29,7 +29,7 @@ def older_nodes(get: Get) -> dict[str, str]:
     for node in get("/nodes"):
         about = node.get("Description") or {}
         has_reported = (about.get("Engine") or {}).get("EngineVersion")
-        version = about.get("SwarmpyVersion") or ("0.1.0" if has_reported else "")
+        version = about.get("SwarmpyVersion") or (FIRST_RELEASE if has_reported else "")
         is_away = node["Status"]["State"] == "down" or node["Status"].get("TooOld")
         if not is_away and is_before_previous(version):
             found[about["Hostname"]] = version

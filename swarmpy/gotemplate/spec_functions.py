@@ -21,7 +21,7 @@ def _join(separator: Any, *parts: Any) -> Iterator[str]:
 def _printf(layout: Any, *values: Any) -> Iterator[str]:
     """Implement `printf` for specs.
 
-    Unlike Go's, a plain `%q` does not escape: stored specs must expand as they do on swarmpy 0.1.0.
+    Unlike Go's, a plain `%q` does not escape: a stored spec must always expand to the same values.
     """
     return printf(layout, values, plain_q=lambda value: f'"{go_text(value)}"')
 

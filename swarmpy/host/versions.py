@@ -4,6 +4,8 @@ import re
 
 OLDEST_KERNEL = (5, 10)
 OLDEST_ENGINE = (20, 10)
+FIRST_RELEASE = "0.1.0"
+"""The only release whose nodes report no version."""
 PREVIOUS_RELEASE = "0.9.0"
 """The only release that works in one cluster with this one."""
 

@@ -24,6 +24,13 @@ def adopt_defaults(state: ClusterState) -> Iterator[Put]:
     yield Put(replace(cluster, feature_level=levels.PREVIOUS_LEVEL), "releases were skipped")
 
 
+def drop_unused_unlock_key(state: ClusterState) -> Iterator[Put]:
+    """Delete the unlock key that 0.1.0 could store while autolock was off."""
+    cluster = state.cluster
+    if cluster is not None and cluster.unlock_key and not cluster.view.encryption_config.auto_lock_managers:
+        yield Put(replace(cluster, unlock_key=""), "autolock is off")
+
+
 def require_gateway(state: ClusterState) -> Iterator[Put]:
     """Mark the snapshot settings as using the gateway, as all now do.
 

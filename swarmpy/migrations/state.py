@@ -21,6 +21,7 @@ type Conversion = Callable[[ClusterState], Iterable[Put]]
 
 CONVERSIONS: tuple[Conversion, ...] = (
     cluster.adopt_defaults,
+    cluster.drop_unused_unlock_key,
     cluster.require_gateway,
     stack_settings.of_stacks,
     stack_settings.of_releases,

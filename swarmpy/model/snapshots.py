@@ -3,7 +3,7 @@
 A snapshot consists of restic snapshots of volumes and of the cluster state, and of a manifest that lists
 them. The manifest is written last. A restic snapshot that no manifest lists may be incomplete.
 
-Each volume of each node has a repository of its own, in a directory of the main one. 0.3.0 used only that.
+Each volume of each node has a repository of its own, in a directory of the main one.
 """
 
 import hashlib
@@ -29,7 +29,7 @@ ERASED = "erased"
 REPLACED = "reason=replaced"
 """The tag of a manifest of data that a command replaced. It never counts as the latest."""
 SCHEDULED = "scheduled"
-"""The tag of a scheduled snapshot's manifest, from 0.9.0 on."""
+"""The tag of a scheduled snapshot's manifest."""
 DATA_DIRECTORY = "_data"
 """The one directory in the restic snapshot of a volume."""
 MANIFEST_FILE = "manifest.json"
@@ -168,7 +168,7 @@ class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @cached_property
     def parts(self) -> tuple[Part, ...]:
-        """The entries of a manifest. One that was written before 0.9.0 shows none."""
+        """The entries of a manifest. There are none if its tags leave them unknown."""
         return tuple(filter(None, map(Part.parse, self.values("has"))))
 
     @property
@@ -225,7 +225,7 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
     """The snapshot that stored it. Later manifests repeat the entry until there is a newer one."""
     taken_at: int
     size: int = 0
-    """The length of its files in bytes. From 0.4.0 on, holes and further hard links do not count."""
+    """The length of its files in bytes. Holes and further hard links do not count."""
     method: str = ""
     """Why it is consistent: `freeze`, `unchanged` (nothing wrote to it meanwhile) or `command`."""
     labels: dict[str, str] = {}
@@ -244,7 +244,7 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
     copy: int = 0
     """As in `VolumeRestore`. No stored manifest has it."""
     stack: str | None = None
-    """The stack that owned it, whose deployers may restore it, or "" for none. None before 0.9.0."""
+    """The stack that owned it, whose deployers may restore it, or "" for none. None if unknown."""
     was_restored: bool = False
     """Whether a restore had filled the volume, at any time since it was created."""
 

@@ -1,4 +1,4 @@
-"""The order of version numbers, in which 0.10.0 follows 0.9.0."""
+"""The order of version numbers, in which 1.10 follows 1.9."""
 
 import re
 

@@ -125,7 +125,7 @@ class Autolock:
 
 
 def _unlock_key(state: ClusterState) -> str | None:
-    return None if state.cluster is None else state.cluster.active_unlock_key
+    return None if state.cluster is None else state.cluster.unlock_key
 
 
 class LockedEndpointHandler:

@@ -246,7 +246,7 @@ class Node:
             engine_info = await self._check_engine()
             own_id = worker.record.node_id if worker else ""
             restored = await restore.prepare(self._deps, request, _hostname(engine_info), own_id)
-            membership, unlock_key = restored.record, require_cluster(restored.state).active_unlock_key
+            membership, unlock_key = restored.record, require_cluster(restored.state).unlock_key
             await preflight.check_features(self._deps, require_cluster(restored.state))
             if worker is not None:
                 await self._abort_membership()  # its containers go on, and the new manager adopts them

@@ -48,3 +48,11 @@ def test_snapshot_settings_that_gave_workers_the_credentials_use_the_gateway():
     settings = stored_state("0.3.0").cluster.snapshots
     assert settings.legacy_nodes is None
     assert convert(stored_state("0.3.0")).state.cluster.snapshots == replace(settings, legacy_nodes=())
+
+
+@pytest.mark.parametrize(("autolock", "key"), [(False, ""), (True, "key")])
+def test_an_unlock_key_is_kept_only_with_autolock(autolock, key):
+    stored = stored_state("0.2.0")
+    spec = json.dumps({"EncryptionConfig": {"AutoLockManagers": autolock}})
+    cluster = replace(stored.cluster, spec=spec, unlock_key="key")
+    assert convert(stored.with_unstamped([Put(cluster)])).state.cluster.unlock_key == key

@@ -46,7 +46,7 @@ class NftMarker:
         )
 
     def read(self, sandbox: str, *, vips_only: bool = False) -> MarkState:
-        """Return the marking state. A ruleset of the nftables balancer or of 0.1.0 counts as drift."""
+        """Return the marking state. A ruleset that lacks its chains counts as drift."""
         found = self._fingerprints.read(sandbox, final=not vips_only)
         numbers = {}
         for chain in found.chains:

@@ -139,8 +139,8 @@ async def become_manager(
     node_id, address = await shielded(context.local.restore(restore_request))
     await audit(request, RESTORED, cluster=cluster.id, index=state.version)
     manager = {"id": node_id, "address": address, "grace_period": grace // SECOND}
-    if cluster.active_unlock_key:
-        manager["unlock_key"] = cluster.active_unlock_key
+    if cluster.unlock_key:
+        manager["unlock_key"] = cluster.unlock_key
     if muted:
         manager["receivers_removed"] = True
     if len(state.addresses):

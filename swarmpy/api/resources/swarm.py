@@ -188,7 +188,7 @@ class SwarmApi:
         random_bytes = self._context.entropy.token
         digest = ca.digest(cluster.root_cert.encode())
         autolock = view.encryption_config.auto_lock_managers
-        had_autolock = bool(cluster.active_unlock_key)
+        had_autolock = bool(cluster.unlock_key)
         needs_key = autolock and (rotate_key or not had_autolock)
         command = UpdateCluster(
             request_id=self._context.request_id(request),
@@ -207,7 +207,7 @@ class SwarmApi:
     async def unlock_key(self, _request: web.Request) -> web.Response:
         """GET /swarm/unlockkey. The key is "" if autolock is off."""
         cluster = _cluster(await self._context.control().read_state())
-        return render.json_response({"UnlockKey": cluster.active_unlock_key})
+        return render.json_response({"UnlockKey": cluster.unlock_key})
 
     async def unlock(self, request: web.Request) -> web.Response:
         """POST /swarm/unlock."""

@@ -24,7 +24,7 @@ class Exchange(Protocol):
         """After `put_back`, see that the volume `aside` has the replaced data. This may be repeated."""
 
     async def old_number(self, volume: LocalVolume) -> int:
-        """Return the number of the separate copy that a checkpoint of 0.8.0 has made, or 0."""
+        """Return the number of the checkpoint that has a separate copy beside the local one, or 0."""
 
     async def adopt_old(self, volume: LocalVolume) -> None:
         """Move that copy and its record to where the volume has no copy. This may be repeated."""

@@ -155,7 +155,7 @@ class DataRollbackApi:
             for repository in repositories(state):
                 listing = await tolerant_listing(restic, repository, host_of(require_cluster(state).id))
                 for item in preceding(manifests(listing), following):
-                    manifest = await read_manifest(restic, repository, item.id)
+                    manifest = await read_manifest(restic, repository, item.id, state)
                     found.append(manifest.without(erased_ids(listing)))
                 if found:
                     return [*found, *local]

@@ -135,7 +135,7 @@ class CertificateService:
 
 def _unlock_key_for(role: str, cluster: Cluster) -> dict[str, str]:
     """Return the reply's `unlock_key`, with which a new manager locks its disk before it stores anything."""
-    return {"unlock_key": cluster.unlock_key} if role == "manager" and cluster.active_unlock_key else {}
+    return {"unlock_key": cluster.unlock_key} if role == "manager" and cluster.unlock_key else {}
 
 
 def _node_id(cluster: Cluster, role: str, csr: str) -> str:

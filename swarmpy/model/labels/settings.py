@@ -112,7 +112,7 @@ SETTINGS = (AFFINITY, THRESHOLD, ROTATION, ISOLATION, HISTORY, MEMORY_GUARD, REP
 def with_defaults(labels: Mapping[str, str], stored: Mapping[str, Value]) -> dict[str, Value]:
     """Return each field's value once the settings that nobody chose have their default.
 
-    Before 0.8.0 a client could drop the labels, so a stored value counts as a choice too if it is not empty.
+    A stored value that is not empty counts as a choice too, because a client may have dropped its label.
     Every cluster that was created with a volume affinity had a threshold and log rotation, so there an empty
     one was chosen as well.
     """

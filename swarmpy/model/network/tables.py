@@ -83,7 +83,7 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     canary: CanaryShare | None = None
     full_routes: str = ""
     """Replaces `routes`, which then has only the basic options. Only earlier releases set it: in tables
-    that an agent has on disk, and in those of a 0.9.0 leader whose own upgrade is not complete.
+    that an agent has on disk, and in those of an older leader whose own upgrade is not complete.
     """
     no_ejection: tuple[str, ...] = ()
     """In those tables, the addresses of the routes with `eject=false`."""

@@ -3,7 +3,6 @@
 from typing import Literal
 
 from swarmpy.model.codec import StrictStruct
-from swarmpy.model.labels.settings import Setting, Value
 from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.network.tunnels import UnderlayChange, WireGuard
 from swarmpy.model.objects.base import Object
@@ -81,6 +80,7 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     manager_token: str = ""
     """The full join tokens (see pki/tokens.py)."""
     unlock_key: str = ""
+    """It is "" while autolock is off."""
     address_pools: tuple[str, ...] = ("10.0.0.0/8",)
     explicit_pools: bool = False
     """Whether `init` was given the pools."""
@@ -126,13 +126,3 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     def view(self) -> SwarmSpec:
         """Typed view of the spec."""
         return swarm_view(self.spec)
-
-    def value_of(self, setting: Setting) -> Value:
-        """Return a setting's value. The label comes first, as old releases stored it without copying it."""
-        chosen = setting.chosen(self.view.labels)
-        return getattr(self, setting.field) if chosen is None else chosen
-
-    @property
-    def active_unlock_key(self) -> str:
-        """The unlock key, or "" if autolock is off. Version 0.1 could store a key without using it."""
-        return self.unlock_key if self.unlock_key and self.view.encryption_config.auto_lock_managers else ""

@@ -32,7 +32,7 @@ class Dispatcher(Spec, frozen=True):
 class CAConfig(Spec, frozen=True):
     """CA settings. `node_cert_expiry` is in ns (default 90 days).
 
-    The other fields are untyped, because version 0.1.0 stored them unchecked. The API validates them.
+    The other fields are untyped, because a stored spec may have any value in them. The API validates them.
     """
 
     node_cert_expiry: Int64 = 0

@@ -10,8 +10,7 @@ VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 """Driver option that holds the network's VXLAN ID. Shown on inspect and accepted on create."""
 
 REMOVED_KEY = "io.swarmpy.removed"
-"""Set in the stored spec of a network that was removed while its last tasks were stopping. It is in the spec,
-not in the object, so that managers of version 0.1 can still read the network."""
+"""Set in the stored spec of a network that was removed while its last tasks were stopping."""
 
 
 class IPAMConfig(Spec, frozen=True):

@@ -99,7 +99,7 @@ class TaskEndpoint(EndpointSpec, frozen=True):
 
     routed: bool = False
     route_ports: tuple[int, ...] = ()
-    """The ports of those routes, with 0 for the image's own. Tasks from before 0.4.0 have none."""
+    """The ports of those routes, with 0 for the image's own. Empty if they are unknown."""
 
     def is_outdated_by(self, new: TaskEndpoint) -> bool:
         """Whether the task must be replaced. Routes can be added and removed, but a new task has to show that

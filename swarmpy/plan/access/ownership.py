@@ -22,6 +22,11 @@ _SERVICE_NAME = re.compile(r"\{\{ *\.Service\.Name *\}\}")
 _ASSIGNED_FIELD = re.compile(r"\{\{ *\.(?:Service\.ID|Task\.(?:ID|Name|Slot)|Node\.(?:ID|Hostname)) *\}\}")
 
 
+def fitting_stacks(name: str) -> list[str]:
+    """Return the stacks that a name fits, shortest first."""
+    return [name[:end] for end, character in enumerate(name) if end and character == "_" and name[0] != "/"]
+
+
 def stack_of(item: Service | Network | StoredFile) -> str:
     """Return the name of the object's stack, or ""."""
     return item.view.labels.get(NAMESPACE_LABEL, "")

@@ -117,7 +117,7 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> Admitted:
         longest_certificate_ns=max(cluster.longest_certificate_ns, cluster.view.certificate_ns),
     )
     disks.check_log_driver(state, updated)
-    updated = _with_autolock(updated, command.new_unlock_key or cluster.active_unlock_key)
+    updated = _with_autolock(updated, command.new_unlock_key or cluster.unlock_key)
     if command.root_rotation is not None:
         ca_rotation.check_start(state)
         updated = replace(updated, root_rotation=command.root_rotation)

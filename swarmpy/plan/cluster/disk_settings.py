@@ -1,7 +1,6 @@
 """The cluster's disk threshold, log rotation and default log driver."""
 
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.labels.settings import ROTATION, THRESHOLD
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Cluster
 from swarmpy.model.specs import LogDriver
@@ -11,12 +10,12 @@ from swarmpy.state.cluster_state import ClusterState
 
 def threshold(state: ClusterState) -> int:
     """Return the percentage of a disk past which nodes remove images, or 0 if they never do."""
-    return int(state.cluster.value_of(THRESHOLD)) if state.cluster else 0
+    return state.cluster.disk_threshold if state.cluster else 0
 
 
 def rotates_logs(state: ClusterState) -> bool:
     """Return whether logs without options of their own are rotated."""
-    return bool(state.cluster and state.cluster.value_of(ROTATION))
+    return bool(state.cluster and state.cluster.log_rotation)
 
 
 def default_log_driver(state: ClusterState) -> LogDriver | None:

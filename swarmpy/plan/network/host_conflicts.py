@@ -1,7 +1,7 @@
 """Conflicts between the cluster's published ports and subnets, and what the nodes' hosts use.
 
-Admission, `explain` and `net doctor` all describe them with these functions. A node that reports nothing, as
-in version 0.1.0, has no conflicts and may have any address.
+Admission, `explain` and `net doctor` all describe them with these functions. A node that reports nothing
+has no conflicts and may have any address.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

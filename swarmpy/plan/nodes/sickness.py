@@ -29,7 +29,7 @@ def problem_since(now: int, node: Node, reported: str) -> int:
 def deadline(node: Node) -> int:
     """Return until when (cluster time, ns) a sick node is expected to recover by itself.
 
-    A leader before 0.6.0 does not record when the problem began. The node's last change is no earlier.
+    If it is unknown when the problem began, the node's last change counts, which is no earlier.
     """
     return (node.description.problem_since or node.updated_at) + SICK_NODE_TIMEOUT * SECOND
 

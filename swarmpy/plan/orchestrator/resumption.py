@@ -131,7 +131,7 @@ def _node_obstacle(state: ClusterState, task: Task) -> str:
         return "its node has left or shut down"
     if (task.job or not task.slot) and not _is_welcome(task, node):  # any other waits for its turn to move
         return "its node is drained, or no longer meets the constraints"
-    if task.labels[RESUMABLE_LABEL] not in ("", node.description.boot_id):  # 0.2.0 reported none
+    if task.labels[RESUMABLE_LABEL] not in ("", node.description.boot_id):  # "" is an unknown boot
         return "its node has rebooted"
     if node.description.unconfirmed:
         return "it may have been replaced after the backup that the cluster was restored from"

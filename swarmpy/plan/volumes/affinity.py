@@ -48,7 +48,7 @@ def check_label(labels: Mapping[str, str]) -> None:
 
 
 def affinity_of(state: ClusterState, service: Service | None) -> str:
-    """Return the service's affinity, or else the cluster's. Version 0.1.0 stored any value of the label."""
+    """Return the service's affinity, or else the cluster's. An invalid label counts as absent."""
     for item, valid in ((service, AFFINITIES), (state.cluster, DEFAULTS)):
         if item is not None and (value := item.view.labels.get(LABEL, "")) in valid:
             return value

@@ -41,7 +41,7 @@ def tasks_in_the_way(state: ClusterState, wanted: NamedVolume, node_id: str) -> 
 
 def is_due(state: ClusterState, node_id: str, existing: Definition, wanted: NamedVolume) -> bool:
     """Return whether the node creates the volume again for the next task that is not on record. It does not
-    if the last one ran on the old volume in spite of the same mount, as tasks did before 0.9.0.
+    if the last one ran on the old volume in spite of the same mount.
     """
     if not is_recreated(existing, wanted):
         return False

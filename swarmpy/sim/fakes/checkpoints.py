@@ -51,7 +51,7 @@ class SimExchange:
             self.storage.labels[aside] = {VOLUME_LABEL: "false"}
 
     async def old_number(self, volume: LocalVolume) -> int:
-        """Return 0, because no simulated machine has run 0.8.0."""
+        """Return 0, because no simulated checkpoint has a separate copy."""
         return 0
 
     async def adopt_old(self, volume: LocalVolume) -> None:

@@ -7,9 +7,10 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.api.volume_field import SNAPSHOT
-from swarmpy.features.snapshots.plan.owners import Owners, stack_of_entry
+from swarmpy.features.snapshots.plan.owners import Owners
+from swarmpy.migrations.manifests import with_stacks
 from swarmpy.model.objects import ImageVolume, Release, Snapshot, SnapshotScope, VolumeSnapshot, VolumeUser
-from swarmpy.model.snapshots import SavedVolume
+from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.access.view import View
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.plan.volumes.saved import short_time
@@ -178,7 +179,8 @@ async def test_an_older_snapshot_gives_a_volume_a_stack_only_beyond_doubt(team, 
     entry = SavedVolume(name=name, node_id="n", node_name="n", restic_id="r", snapshot_id="s", taken_at=1)
     users = (VolumeUser(service, 1),) if service else ()
     entry = replace(entry, users=users, labels={STACK: label} if label else {})
-    assert stack_of_entry(team.state, entry) == stack
+    manifest = Manifest(id="s", cluster_id="c", taken_at=1, volumes=(entry, replace(entry, stack="recorded")))
+    assert [one.stack for one in with_stacks(team.state, manifest).volumes] == [stack, "recorded"]
 
 
 @pytest.mark.parametrize("how", ["moved", "left behind"])

@@ -19,7 +19,7 @@ from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.ports import VolumeError
 
 OLD_DIRECTORY = "swarmpy-checkpoint"
-"""Where 0.8.0 kept a checkpoint's files, beside `_data`."""
+"""Beside `_data`, the files of a checkpoint that has a separate copy; see docs/design/migrations.md."""
 
 
 def _paths(volume: LocalVolume) -> tuple[Path, Path]:
@@ -104,7 +104,7 @@ class DirectoryExchange:
         return await create_volume(self._client, name, labels | {snapshots.VOLUME_LABEL: "false"}, {})
 
     async def old_number(self, volume: LocalVolume) -> int:
-        """Return the number in the record of 0.8.0."""
+        """Return the number in the separate copy's record."""
         with volume_errors(f"read the checkpoint of volume {volume.name}"):
             record = await asyncio.to_thread(copies.read_record, _old_copy(volume))
         return record.number if record else 0

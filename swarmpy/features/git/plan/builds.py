@@ -135,7 +135,7 @@ def base_images(
 
 
 def plain_recipe(job: Job, bases: tuple[Base, ...], limits: BuildLimits) -> Recipe:
-    """Return the recipe with the steps that 0.4.0 gave the classic builder, and that its cache may have."""
+    """Return the recipe from which those for the two builders are made."""
     section = job.section
     native = dockerfile.platform_arguments(job.architecture)
     return Recipe(

@@ -16,7 +16,7 @@ REBOOTED = "the machine had rebooted"
 def of_return(before: Node, node: Node) -> str:
     """Return what explains the absence of a node that has come back, or ""."""
     old, new = before.description, node.description
-    if not (old.boot_id and new.boot_id):  # unknown in what versions before 0.6.0 stored
+    if not (old.boot_id and new.boot_id):  # a boot ID is unknown
         return ""
     if old.boot_id != new.boot_id:
         return REBOOTED

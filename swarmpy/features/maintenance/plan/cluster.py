@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from swarmpy.host.versions import FIRST_RELEASE
 from swarmpy.model.labels import reboot
 
 Json = Mapping[str, Any]
@@ -78,7 +79,7 @@ def from_summary(summary: Json) -> Cluster:
             state=row["state"],
             availability=row["availability"],
             problem=row["problem"],
-            version=row["swarmpy_version"] or "0.1.0",
+            version=row["swarmpy_version"] or FIRST_RELEASE,
             reboot=reboot.parse(row["labels"].get(reboot.LABEL, "")),
             too_old=row.get("too_old", False),
         )

@@ -99,12 +99,12 @@ class Chooser:
                     one for one in item.parts if (one.name, one.snapshot_id) == (name, key[:SHORT_ID_LENGTH])
                 )
                 if any(map(self._access.allows_part, parts)):
-                    manifest = await read_manifest(self._restic, repository, item.id)
+                    manifest = await read_manifest(self._restic, repository, item.id, self._state)
                     return manifest.without(erased_ids(listing))
         return None
 
     async def _parts(self, *known: SavedVolume) -> list[Part]:
-        """Return the parts that can be restored. Manifests before 0.9.0 tell only of the `known` entries."""
+        """Return the parts that can be restored. Where tags list none, only the `known` entries count."""
         found = set[Part]()
         for _, listing in await own_listings(self._restic, self._state, self._cluster_id):
             erased = erased_ids(listing)

@@ -113,7 +113,7 @@ def listing(
         shown = list(filter(None, (_own_part(access, one, stored.get(one.id)) for one in ordered)))
     items = {one.id: snapshot(one) for one in shown}
     for key in items.keys() & stored.keys():
-        if access.user is not None and not stored[key].parts:  # before 0.9.0, only totals were recorded
+        if access.user is not None and not stored[key].parts:  # the user's share is unknown
             items[key] |= {"stored": None, "size": None}
         items[key] |= _taken_at(filter(access.allows_part, stored[key].own_parts))
     if not stack:

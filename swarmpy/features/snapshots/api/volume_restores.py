@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 
 from swarmpy.api.volumes.moves import POLL_INTERVAL, Emit
 from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
@@ -41,6 +42,7 @@ async def find_manifest(
     at: int | str | None,
     span: int = 1,
     names: Collection[str] = (),
+    state: ClusterState | None = None,
 ) -> Manifest:
     """Return the latest snapshot of a cluster, or of the only one, that had ended by the time `at` (ns).
     A later one counts too if it began, read a volume or ended in the `span` seconds up to `at`, because
@@ -49,21 +51,22 @@ async def find_manifest(
     A snapshot that has one of the volumes `names`, and that listings show with the second `at`, comes first.
     Only that or its ID finds one of replaced data.
 
-    Raises ClusterError or ResticError.
+    `state` is as for `read_manifest`. Raises ClusterError or ResticError.
     """
+    read = partial(read_manifest, restic, repository, state=state)
     if isinstance(at, str):
         listing = await tolerant_listing(restic, repository, "")
         named = [item for item in manifests(listing) if "".join(item.values("snapshot")).startswith(at)]
         if len(named) != 1:
             raise NotFound(f"snapshot {at} not found: see 'swarmpy snapshot ls'")
-        return (await read_manifest(restic, repository, named[0].id)).without(erased_ids(listing))
+        return (await read(named[0].id)).without(erased_ids(listing))
     try:
         listing = await restic.snapshots(repository)
     except IncompleteListingError as error:
-        return await read_manifest(restic, repository, _named_manifest(error, cluster_id, at).id)
+        return await read(_named_manifest(error, cluster_id, at).id)
     candidates = (one for one in manifests(listing) if one.host == host_of(cluster_id))
     if at is not None and span == 1 and (exact := shown_at(candidates, at, names)):
-        return (await read_manifest(restic, repository, exact.id)).without(erased_ids(listing))
+        return (await read(exact.id)).without(erased_ids(listing))
     stored = [item for item in manifests(listing) if REPLACED not in item.tags]
     latest = {item.host.removeprefix(host_of("")): item.time for item in stored}
     clusters = ", ".join(f"{key} (latest {short_time(time)})" for key, time in latest.items())
@@ -75,7 +78,7 @@ async def find_manifest(
             f"the repository has snapshots of cluster {clusters}: choose one with --cluster"
         )
     for item in reversed([one for one in own if at is None or _started_at(one) <= at]):
-        manifest = await read_manifest(restic, repository, item.id)
+        manifest = await read(item.id)
         read_at = (one.taken_at for one in manifest.own_volumes)
         shown = (_started_at(item), item.time, *read_at)
         if at is None or item.time <= at or any(0 <= at // SECOND - time // SECOND < span for time in shown):
@@ -114,7 +117,7 @@ async def find_own_manifest(
     errors: list[Exception] = []
     for repository in repositories(state):
         try:
-            found.append(await find_manifest(restic, repository, cluster_id, at, span, names))
+            found.append(await find_manifest(restic, repository, cluster_id, at, span, names, state))
         except (NotFound, InvalidArgument) as error:
             errors.append(error)
         except ResticError:

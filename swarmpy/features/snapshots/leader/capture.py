@@ -258,7 +258,9 @@ class Capture:
         found = sorted(chain, key=lambda item: (item.time, item.id))
         if found and found[-1].id != self._previous_id:
             self._previous_id = found[-1].id
-            self._previous = await read_manifest(self._restic, self._repository, self._previous_id)
+            self._previous = await read_manifest(
+                self._restic, self._repository, self._previous_id, self._state
+            )
         repositories = await VolumeRepositories.find(self._restic, self._repository, self._cluster_id)
         self._listed = {item.id: item for item in repositories.snapshots()} | self._listed
         return sorted(self._listed.values(), key=lambda item: (item.time, item.id))

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from swarmpy import __version__
-from swarmpy.features.snapshots.plan.owners import Owners, stack_of_entry
+from swarmpy.features.snapshots.plan.owners import Owners
 from swarmpy.features.snapshots.plan.retention import shrinks
 from swarmpy.features.snapshots.plan.schedule import cost_of, settings_of
 from swarmpy.features.snapshots.plan.selection import Selection
@@ -71,8 +71,7 @@ def conclude(
     fresh, errors = _fresh_entries(state, run, results, present)
     previous_entries = previous.volumes if previous else ()
     kept = (one for one in previous_entries if one.restic_id[:SHORT_ID_LENGTH] in present)
-    old = (replace(one, stack=stack_of_entry(state, one)) for one in kept)
-    entries = {(one.name, one.node_id): one for one in old if not _has_moved(state, one, fresh)} | fresh
+    entries = {(one.name, one.node_id): one for one in kept if not _has_moved(state, one, fresh)} | fresh
     cluster = results.cluster or (previous.cluster if previous else None)
     messages = [*results.errors, *_describe(state, errors)]
     manifest = Manifest(

@@ -14,7 +14,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import User, VolumeRestore, VolumeSnapshot
 from swarmpy.model.snapshots import Manifest, Part, SavedVolume
 from swarmpy.plan.access.commands import check_rolled_back, owns_data
-from swarmpy.plan.access.ownership import Owner, known_stacks, stack_of
+from swarmpy.plan.access.ownership import Owner, fitting_stacks, known_stacks, stack_of
 from swarmpy.plan.volumes.saved import volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
@@ -22,11 +22,6 @@ OTHERS_DATA = (
     "Only an admin can restore what another stack had under that name, or a volume of an earlier stack "
     "with your stack's name that yours does not mount"
 )
-
-
-def _prefixes(name: str) -> list[str]:
-    """Return the stacks that a name fits, shortest first."""
-    return [name[:end] for end, character in enumerate(name) if end and character == "_" and name[0] != "/"]
 
 
 class Owners:
@@ -49,12 +44,12 @@ class Owners:
         """
         created_at = min((one.created_at for one in self._state.volumes_named(name)), default=0)
         deployers = (one for one in self._state.users if one.role == "deployer" and stack in one.stacks)
-        longer = (one for one in _prefixes(name) if len(one) > len(stack))
+        longer = (one for one in fitting_stacks(name) if len(one) > len(stack))
         return any(one.created_at <= created_at for one in deployers) and self._remembered.isdisjoint(longer)
 
     def of_volume(self, name: str, labels: dict[str, str]) -> str:
         """Return the stack whose deployers could read the volume now, unless its label says otherwise."""
-        fitting = [self._owner(stack) for stack in _prefixes(name)]
+        fitting = [self._owner(stack) for stack in fitting_stacks(name)]
         for kept_for in filter(None, (one.kept_for for one in self._state.volumes_named(name))):
             service = self._state.service_named(kept_for.service)
             if service is not None and self._owner(stack_of(service)).owns_volume(name):
@@ -68,23 +63,6 @@ class Owners:
         if len(stacks) > 1:
             stacks = {stack for stack in stacks if self._is_only_one(stack, name)}
         return stacks.pop() if len(stacks) == 1 else ""
-
-
-def stack_of_entry(state: ClusterState, entry: SavedVolume) -> str:
-    """Return the entry's stack. Before 0.9.0 none was recorded, so all the evidence must agree."""
-    if entry.stack is not None:
-        return entry.stack
-    names = {user.service for user in entry.users}
-    stacks = [one for one in _prefixes(entry.name) if all(name.startswith(f"{one}_") for name in names)]
-    services = filter(None, map(state.service_named, names))
-    surviving = [stack_of(one) for one in services if one.created_at <= entry.taken_at]
-    if names and len(surviving) == len(names):
-        return surviving[0] if len(set(surviving)) == 1 and surviving[0] in stacks else ""
-    if (label := entry.labels.get(NAMESPACE_LABEL)) is None:
-        return stacks[0] if len(stacks) == 1 else ""
-    if names:
-        stacks = stacks[-1:]  # the services of a shorter one would have the same names
-    return label if label in stacks else ""
 
 
 class Access:
@@ -135,7 +113,7 @@ class Access:
 
     def allows_entry(self, entry: SavedVolume) -> bool:
         """Like `allows`."""
-        return self.allows(entry.name, stack_of_entry(self._state, entry), entry.taken_at)
+        return self.allows(entry.name, entry.stack or "", entry.taken_at)
 
     def may_roll_back(self, stack: str, name: str) -> bool:
         """Return whether the user's rollback of the stack may replace a volume or a bind source."""

@@ -212,7 +212,7 @@ def due_for_erasure(
 def snapshots_of(
     stored: Sequence[ResticSnapshot], volumes: Collection[VolumeSnapshot], in_use: Collection[str]
 ) -> list[str]:
-    """Return the IDs of the volumes' restic snapshots. Those of 0.3.0 name their node by its hostname."""
+    """Return the IDs of the volumes' restic snapshots. A tag names the node by its ID or its hostname."""
     keys = {(stored_name(one.name), node) for one in volumes for node in (one.node_id, one.node_name)}
     found = (item for item in stored if (*item.values("volume"), *item.values("node")) in keys)
     return [item.id for item in found if item.id not in in_use]
@@ -231,7 +231,7 @@ def remains(run: Snapshot, manifest: ResticSnapshot | None, gone: Set[str]) -> S
         return run
     repeated = {part.restic_id for part in manifest.parts if not run.id.startswith(part.snapshot_id)}
     own = {part.restic_id for part in manifest.parts} - repeated
-    if not (run.scope and own):  # the cluster state, and all volumes of a manifest from before 0.9.0
+    if not (run.scope and own):  # the cluster state, and all volumes if the parts are unknown
         own = set(manifest.values("uses")) - repeated
     if own.isdisjoint(gone):
         return run

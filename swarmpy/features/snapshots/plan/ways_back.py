@@ -36,7 +36,7 @@ def to_last_good(state: ClusterState, entries: Mapping[Key, VolumeSnapshot], key
 
 
 def _lists_volumes(manifest: ResticSnapshot) -> bool:
-    """Return whether a manifest's tags tell which volumes it stored. Before 0.9.0, they only counted them."""
+    """Return whether a manifest's tags tell which volumes it stored. Otherwise they only count them."""
     return bool(manifest.parts) or "0" in manifest.values("volumes")
 
 

@@ -6,9 +6,11 @@ from contextlib import aclosing
 import msgspec
 
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, Restic, ResticError
+from swarmpy.migrations.manifests import with_stacks
 from swarmpy.model import decoding
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import MANIFEST, MANIFEST_FILE, Manifest, ResticSnapshot, host_of
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_MANIFEST_BYTES = 64 << 20
 
@@ -44,8 +46,10 @@ async def forget_in_order(
     await restic.forget(repository, [key for key in doomed if key not in first])
 
 
-async def read_manifest(restic: Restic, repository: Repository, restic_id: str) -> Manifest:
-    """Read a manifest. Raises ResticError."""
+async def read_manifest(
+    restic: Restic, repository: Repository, restic_id: str, state: ClusterState | None = None
+) -> Manifest:
+    """Read a manifest. Without the cluster's `state`, an entry's stack may be unknown. Raises ResticError."""
     data = bytearray()
     async with aclosing(restic.dump(repository, restic_id, f"/{MANIFEST_FILE}")) as chunks:
         async for chunk in chunks:
@@ -53,9 +57,10 @@ async def read_manifest(restic: Restic, repository: Repository, restic_id: str) 
             if len(data) > MAX_MANIFEST_BYTES:
                 break
     try:
-        return decoding.from_json(data, Manifest)
+        manifest = decoding.from_json(data, Manifest)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise ResticError(f"restic snapshot {restic_id[:8]} has no valid manifest: {error}") from None
+    return with_stacks(state, manifest) if state else manifest
 
 
 async def write_manifest(restic: Restic, repository: Repository, manifest: Manifest) -> str:

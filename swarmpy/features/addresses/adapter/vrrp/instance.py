@@ -74,7 +74,7 @@ class Keepalived:
         """Compare the index. Before 2.3.3, keepalived opens no sockets on an interface that was recreated."""
         try:
             return (self._directory / _IFINDEX_FILE).read_text() == str(link.ifindex)
-        except OSError:  # it is not running, or 0.5.0 started it
+        except OSError:  # it is not running, or its interface is unknown
             return True
 
     async def holds(self) -> bool:

@@ -16,11 +16,11 @@ SENDER_RULES = (
 )
 _ESCAPED = re.compile(r"#([0-9A-F]{2})")
 _LINE = re.compile(
-    r"(\d{1,18}) (\S+) (\S+) (\S+) (-?\d{1,3}) (\d{1,18}) (-?\d{1,18}) (\S+) (\S+) (?:(\S\S):(\S*) )?"
+    r"(\d{1,18}) (\S+) (\S+) (\S+) (-?\d{1,3}) (\d{1,18}) (-?\d{1,18}) (\S+) (\S+) (\S\S):(\S*) "
     r"(?:\{([^|]*)\|([^|]*)\|([^}]*)\} )?(.*)",
     re.ASCII,
 )
-"""A worker that 0.3.0 started writes no termination state and reason, and only SENDER_RULES capture."""
+"""The headers in braces are there only if SENDER_RULES capture them."""
 _UNANSWERED = "the task ended the connection without an answer"
 _IDLE = "the task sent nothing for the route's idle-timeout"
 _BUSY = "the tasks had the route's max-requests in progress for too long"

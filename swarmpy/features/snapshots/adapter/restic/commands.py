@@ -345,7 +345,7 @@ class ResticCommands:
         await run_script(extras, failure, "apply", root, stdin=msgspec.json.encode(found))
 
     async def _extras(self, repository: Repository, snapshot: str) -> extras.Extras | None:
-        """Return what a snapshot says of the things that restic loses. Those before 0.4.0 say nothing."""
+        """Return what a snapshot says of the things that restic loses, or None if it has no such file."""
         data = bytearray()
         try:
             async with aclosing(self.dump(repository, snapshot, f"/{extras.FILE}")) as chunks:

@@ -1,6 +1,6 @@
 """Finds what interrupted writes have left in a repository, and moves it out of restic's way.
 
-0.4.0 wrote files under their final names, and a server that loses power can still cut one short. restic
+A server that loses power can cut a file short, and so can an interrupted write under its final name. restic
 fails on any index, snapshot or lock that it cannot read. It ignores half a pack, which no index lists.
 """
 

@@ -219,8 +219,9 @@ class RcloneGateway:
                 grant = await stack.enter_async_context(self.scratch(place, name))
             except ResticError as error:
                 raise ResticError(
-                    f"a worker gets a snapshot of 0.3.0 only as a copy, which cannot be made: {error}; free "
-                    "disk space on the leader, use credentials that may write, or restore to a manager"
+                    "this snapshot is in the main repository, so a worker gets only a copy, which cannot be "
+                    f"made: {error}; free disk space on the leader, use credentials that may write, or "
+                    "restore to a manager"
                 ) from None
             copy = within(place, grant.directory)
             await self._restic.copy(storage, snapshot, copy.location)

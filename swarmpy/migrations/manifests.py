@@ -1,0 +1,32 @@
+"""Converts the manifests of snapshots, which stay in their repository as they were written."""
+
+from msgspec.structs import replace
+
+from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.snapshots import Manifest, SavedVolume
+from swarmpy.plan.access.ownership import fitting_stacks, stack_of
+from swarmpy.state.cluster_state import ClusterState
+
+
+def with_stacks(state: ClusterState, manifest: Manifest) -> Manifest:
+    """Give each entry its stack. Before 0.9.0 none was recorded."""
+    volumes = (
+        replace(one, stack=_inferred_stack(state, one)) if one.stack is None else one
+        for one in manifest.volumes
+    )
+    return replace(manifest, volumes=tuple(volumes))
+
+
+def _inferred_stack(state: ClusterState, entry: SavedVolume) -> str:
+    """Return the stack on which all the evidence agrees, or "", because its deployers get the data."""
+    names = {user.service for user in entry.users}
+    stacks = [one for one in fitting_stacks(entry.name) if all(name.startswith(f"{one}_") for name in names)]
+    services = filter(None, map(state.service_named, names))
+    surviving = [stack_of(one) for one in services if one.created_at <= entry.taken_at]
+    if names and len(surviving) == len(names):
+        return surviving[0] if len(set(surviving)) == 1 and surviving[0] in stacks else ""
+    if (label := entry.labels.get(NAMESPACE_LABEL)) is None:
+        return stacks[0] if len(stacks) == 1 else ""
+    if names:
+        stacks = stacks[-1:]  # the services of a shorter one would have the same names
+    return label if label in stacks else ""
