@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from swarmpy.migrations.state import convert
 from swarmpy.model.commands import CreateNetwork
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.network.keys import KeyRing
@@ -17,6 +18,7 @@ from swarmpy.plan.admission import network as networks
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.admission.tasks import apply_status
 from swarmpy.plan.allocator import ports as published
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.nodes.sickness import problem_since
 from swarmpy.plan.orchestrator.slots import spec_parts
 from swarmpy.plan.pipeline import reconcile
@@ -73,6 +75,8 @@ class PlanHarness:
         self.state = ClusterState().with_changes(
             [Put(make_cluster(TaskHistoryRetentionLimit=history)), *(Put(node) for node in nodes)], 1, START
         )
+        if any(one.role is Role.MANAGER and one.description.feature_level == FEATURE_LEVEL for one in nodes):
+            self.state = convert(self.state).state  # a manager of this version gives it today's defaults
         self.causes: list[str] = []
         self.disks: dict[str, list[LocalVolume]] = {}
         """What nodes report in surveys besides the volumes on record, by hostname."""

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from swarmpy.api.errors import error_middleware
 from swarmpy.api.router import Request
 from swarmpy.cli.main import main
+from swarmpy.migrations.state import convert
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.objects import Blob, Image, User
@@ -199,6 +200,7 @@ async def team(
             for one in nodes
         ]
     )
+    rig.control.evolve(list(convert(rig.control.current).changes))
     for user in USERS:
         await rig.control.submit(c.CreateUser(user=user))
     await _deploy_billing(rig)

@@ -5,6 +5,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.migrations.state import convert
 from swarmpy.model.errors import ClusterError, InvalidArgument, PermissionDenied
 from swarmpy.model.objects import Cluster
 from swarmpy.state.changes import Put
@@ -38,6 +39,7 @@ async def test_enabling_makes_a_key_and_disabling_drops_it(rig: Rig) -> None:
 
 async def test_key_stored_by_0_1_without_autolock_is_never_used(rig: Rig) -> None:
     rig.control.evolve([Put(replace(stored(rig), unlock_key="SWMKEY-1-old"))])
+    rig.control.evolve(list(convert(rig.control.current).changes))
     assert await rig.call("GET", "/swarm/unlockkey") == (200, {"UnlockKey": ""})
     assert await update(rig, autolock=True) not in ("", "SWMKEY-1-old")
 
