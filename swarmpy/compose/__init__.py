@@ -4,9 +4,9 @@
 """
 
 from swarmpy.compose.errors import ComposeError
+from swarmpy.compose.from_docker import explain_updates
 from swarmpy.compose.loader import load
 from swarmpy.compose.project import Project
 from swarmpy.compose.stack import Stack, convert
-from swarmpy.compose.upgrade import explain_updates
 
 __all__ = ["ComposeError", "Project", "Stack", "convert", "explain_updates", "load"]

@@ -1,4 +1,4 @@
-"""Files that were written for `docker compose`, and their deployment over a stack of swarmpy 0.2.0."""
+"""Files that were written for `docker compose`, and their deployment over a stack of `docker stack deploy`."""
 
 import base64
 import json

@@ -37,8 +37,6 @@ def status_line(service: Service) -> str:
 def schedule_notes(_now: int, _state: ClusterState, service: Service) -> Iterator[str]:
     """Yield the schedule and the retained runs, newest first."""
     if service.runs is None:
-        if LABEL in service.view.labels:
-            yield f"the label {LABEL} was set by an older version: update the service to apply it"
         return
     schedule = runs.schedule_of(service)
     if schedule is not None:

@@ -56,7 +56,7 @@ def _demand(route: str, earlier: list[Task], predecessors: list[Task]) -> str:
         return PASS
     if _has_passed(route, earlier):
         return PREFER_PASS
-    # Before 0.4.0, a task could run without ever answering.
+    # Tasks that ran without a probe, as with a health check, do not show that the service can answer.
     return ANSWER if not earlier or any(task.status.answers for task in earlier) else OPTIONAL
 
 

@@ -1,7 +1,7 @@
 """Gives each relative bind source of a commit to its stack: as a volume, a database or the release's files.
 
 No node has the checkout, and its path is the same for all stacks. So such a source stays a bind mount only if
-the stack has the grant for it, which 0.4.0 asked for.
+the stack has the grant for it.
 """
 
 import posixpath

@@ -20,7 +20,7 @@ def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
     once the route is gone.
     """
     is_routed = bool(routed_services(owner, services)) or _runs_with_route(owner, commit)
-    was_routed = is_routed or _may_have_closed_ports(owner)
+    was_routed = is_routed or owner.state.follows[owner.stack].has_closed_ports or has_had_route(owner)
     listed = []
     for spec in services:
         view = service_view(compact_json(spec))
@@ -42,11 +42,6 @@ def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
 def first_notes(owner: Owner, services: list[Json]) -> list[str]:
     """Return the advice for a new stack without a route."""
     return [] if owner.own_services or routed_services(owner, services) else [_route_advice(owner.stack)]
-
-
-def _may_have_closed_ports(owner: Owner) -> bool:
-    """Versions before 0.7.0 recorded none, so a route in the stack's history counts too."""
-    return owner.state.follows[owner.stack].has_closed_ports or has_had_route(owner)
 
 
 def _runs_with_route(owner: Owner, commit: str) -> bool:

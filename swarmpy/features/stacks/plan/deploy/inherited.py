@@ -1,7 +1,7 @@
 """The mounts that a service has from `volumes_from`.
 
-Before 0.8.0 that key was ignored, and an unchanged file must still deploy. So a service that runs without
-such mounts is not refused for them: they are skipped with a warning.
+`docker stack deploy` ignores that key, and the file of a running stack must still deploy. So a service that
+runs without such mounts is not refused for them: they are skipped with a warning.
 """
 
 from dataclasses import replace

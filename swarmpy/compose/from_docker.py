@@ -1,4 +1,4 @@
-"""Why an unchanged file changes a service that swarmpy 0.2.0 or `docker stack deploy` deployed."""
+"""Why an unchanged file changes a service that `docker stack deploy` deployed."""
 
 import json
 import posixpath
@@ -27,8 +27,8 @@ def explain_updates(
         if not is_known and applied.service in deployed and _was_ignored(applied, deployed[applied.service]):
             yield message(
                 applied.where,
-                f"service {applied.service} is updated to apply `{applied.key}`, which earlier versions of "
-                "swarmpy and `docker stack deploy` ignore",
+                f"service {applied.service} is updated to apply `{applied.key}`, which `docker stack deploy` "
+                "ignores",
             )
     if not stack.uses_name:
         return
@@ -41,7 +41,7 @@ def explain_updates(
             yield message(
                 where,
                 f"service {spec['Name']} is updated because {PROJECT_NAME} is now the stack's name; in "
-                "swarmpy 0.2.0 and `docker stack deploy` it is empty",
+                "`docker stack deploy` it is empty",
             )
 
 
