@@ -96,7 +96,7 @@ class Follow(Object, frozen=True, kw_only=True, tag="follow"):
     user_id: str = ""
     """The deployer whose permissions apply to its commits."""
     compose_env_files: bool = False
-    """Whether a short `env_file` has Compose's syntax. Older stacks' data may depend on literal values."""
+    """Whether a short `env_file` has Compose's syntax even though the stack has Docker's reading."""
     redeploy: bool = False
     """Whether the next poll deploys the newest commit even if that has been tried."""
     changed_at: int = 0

@@ -114,6 +114,7 @@ async def test_a_deployer_sets_variables_of_its_own_stack(followed: Team, for_pr
         {"url": "https://other.test/shop.git"},
         {"token": ""},
         {"webhook": True},
+        {"read_as_compose": True},
         {"add_routes": ["web=shop.test"]},
         {"remove_routes": ["shop.test"]},
         {"limits": {"memory": 1 << 40}},

@@ -8,6 +8,8 @@ from msgspec.structs import replace
 
 from swarmpy.cli.main import main
 from swarmpy.features.git.plan.remotes import Listing
+from swarmpy.model.commands import CreateService
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Build, Follow, Release
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.sim.fakes.git import SimGit
@@ -34,6 +36,20 @@ async def test_a_setting_that_removes_a_preview_says_so(rig, monkeypatch, change
     assert reply["warnings"] == ["2 branches match --previews, but --preview-limit is 1"]
     _, reply = await follow(rig, {"settings": change})
     assert "the preview shop-cart is removed with its volumes" in reply["warnings"]
+
+
+async def test_a_flag_ends_dockers_reading_and_deploys(rig):
+    async def listed():
+        reply = (await rig.call("GET", "/swarmpy/v1/stacks/shop/settings"))[1]
+        return [(item["kind"], item["command"]) for item in reply["settings"]]
+
+    spec = {"Name": "shop_db", "Labels": {NAMESPACE_LABEL: "shop"}}
+    spec["TaskTemplate"] = {"ContainerSpec": {"Image": "db:1"}}
+    await rig.control.submit(CreateService(id="db", spec=json.dumps(spec)))
+    await follow(rig, HTTPS)
+    assert await listed() == [("reading", "swarmpy stack follow --read-as-compose shop")]
+    assert (await follow(rig, {"read_as_compose": True}))[1]["deploys"]
+    assert (await listed(), "shop" in rig.control.current.compose_readings) == ([], True)
 
 
 async def test_the_list_of_builds_says_why_some_are_missing(rig):

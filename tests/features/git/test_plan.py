@@ -454,7 +454,7 @@ def test_only_a_stack_that_is_new_gets_composes_syntax_for_env_files():
     h.submit(c.CreateService(id="s", spec=json.dumps(service("bank"))))
     for stack in ("shop", "bank", "blog"):
         h.submit(c.FollowStack(stack=stack, repository=REPOSITORY, settings=SETTINGS))
-    assert [item.id for item in h.state.follows if item.compose_env_files] == ["blog", "shop"]
+    assert [item.id for item in h.state.compose_readings] == ["blog", "shop"]
 
 
 def test_no_grant_is_advised_for_a_port_that_a_route_serves():

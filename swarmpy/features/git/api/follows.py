@@ -24,7 +24,7 @@ from swarmpy.features.git.plan.previews import LIFETIME, matching
 from swarmpy.features.git.plan.remotes import Listing, parse_url
 from swarmpy.features.git.port import GitPorts
 from swarmpy.features.stacks.plan.settings import deployment, stored
-from swarmpy.model.commands import FollowStack, RequestPoll, UnfollowStack
+from swarmpy.model.commands import FollowStack, RecordComposeReading, RequestPoll, UnfollowStack
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Build, BuildLimits, Follow, FollowSettings, GitRepository, StackSettings
 from swarmpy.plan.access.roles import DEPLOY, LOGS, READ
@@ -55,12 +55,15 @@ class _Changes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     limits: dict[str, Any] = {}
     add_routes: tuple[str, ...] = ()
     remove_routes: tuple[str, ...] = ()
+    read_as_compose: bool = False
 
     @property
     def _setting_names(self) -> set[str]:
         names = set(self.settings)
         if self.add_routes or self.remove_routes:
             names.add("routes")
+        if self.read_as_compose:
+            names.add("reading")
         return names
 
     @property
@@ -139,11 +142,11 @@ class FollowsApi:
             repository = replace(repository, host_key=repository.host_key or listing.host_key)
             accepted = settings if tags.newest_commit(old, settings, listing) else None
             if accepted:
-                for field, previews in (("variables", False), ("preview_variables", True)):
-                    if field in changes.settings:
-                        accepted = variables.replaced(state, name, accepted, previews=previews)
+                accepted = _with_variables(state, name, accepted, changes)
                 commit = reply.get("kept_commit") or tags.newest_commit(old, accepted, listing)
                 await self._try_settings(state, old, repository, accepted, commit, given)
+                if changes.read_as_compose:
+                    await self._context.submit(RecordComposeReading(stack=name))
             if accepted or repository.private_key:
                 command = FollowStack(stack=name, repository=repository, settings=accepted, redeploy=deploys)
                 if changes.add_routes or changes.remove_routes:
@@ -316,6 +319,15 @@ class FollowsApi:
             )
         await self._context.submit(RequestPoll(stack=request.match_info["name"]))
         return web.Response(status=202)
+
+
+def _with_variables(
+    state: ClusterState, stack: str, settings: FollowSettings, changes: _Changes
+) -> FollowSettings:
+    for field, previews in (("variables", False), ("preview_variables", True)):
+        if field in changes.settings:
+            settings = variables.replaced(state, stack, settings, previews=previews)
+    return settings
 
 
 def _with_routes(state: ClusterState, stack: str, changes: _Changes) -> StackSettings:

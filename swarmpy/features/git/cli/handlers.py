@@ -113,6 +113,7 @@ def _changes(parsed: ParsedArgs) -> Json:
         "token": _token(parsed.get_str("token-file")) if parsed.has("token-file") else None,
         "host_key": " ".join(parsed.get_str("host-key").split()[:2]),
         "webhook": parsed.get_bool("webhook") if parsed.has("webhook") else None,
+        "read_as_compose": parsed.get_bool("read-as-compose"),
         "settings": settings,
         "limits": {field: parsed.values[flag] for flag, field in _LIMITS.items() if parsed.has(flag)},
         **{field: parsed.get_list(flag) for flag, field in _ROUTES.items() if parsed.has(flag)},

@@ -67,8 +67,7 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
     user = _deployer(state, old.id)
     new = replace(tags.with_settings(old, command.settings), repository=command.repository, user_id=user.id)
     new = replace(new, error="", changed_at=now, requested_at=now)
-    if not old.branch and reading.is_new(state, old.id):
-        new = replace(new, compose_env_files=True)
+    if not old.branch:
         ledger.apply(reading.for_first_commit(state, old.id))
     if command.redeploy:
         new = replace(new, redeploy=True)

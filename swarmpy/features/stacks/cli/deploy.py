@@ -187,8 +187,9 @@ def _load(
         for warning in stack.warnings:
             warn(f"Warning: {warning}")
         raise
+    reading = "compose" if parsed.get_bool("read-as-compose") else record.get("reading", "")
     with _all_problems() as problems:
-        project = files.load(problems, files.syntax_for(client, record.get("reading", "")))
+        project = files.load(problems, files.syntax_for(client, reading))
         if is_deployer := deployer.builds_as_deployer(client, project):
             builds = parsed.get_bool("build") or bool(parsed.get_str("run"))
             deployer.name_images(client, project, name, builds=builds)

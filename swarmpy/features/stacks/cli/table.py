@@ -52,6 +52,7 @@ _DEPLOY_FLAGS = (
         'Query the registry to resolve image digest and supported platforms ("always", "changed", "never")',
         default="always",
     ),
+    Flag("read-as-compose", BOOL, "From now on, read env files and overrides as Compose does"),
     _REVEAL,
     Flag("route", LIST, "Store a route as SERVICE=ROUTE; it replaces the service's own in every release"),
     Flag("route-rm", LIST, "Remove the route with this HOST[/PATH], and its settings"),

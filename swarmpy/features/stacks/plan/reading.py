@@ -1,7 +1,7 @@
 """Whether a stack's env files and overrides are read as by Compose, or as by `docker stack deploy`.
 
-A new stack gets Compose's reading. Any other keeps the one that it has, because its data may depend on a
-value, as on a database's password.
+A stack that begins without data gets Compose's reading, which is recorded. Any other has Docker's until an
+operator ends that, because its data may depend on a value, as on a database's password.
 """
 
 from swarmpy.model import commands as c
@@ -11,13 +11,12 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import ComposeReading
 from swarmpy.model.specs import service_view
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
-from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
 
-def is_new(state: ClusterState, stack: str) -> bool:
+def _is_new(state: ClusterState, stack: str) -> bool:
     """Return whether the stack has no services, and the cluster knows of no data from earlier ones."""
     if owned(state, SERVICE, stack):
         return False
@@ -30,7 +29,7 @@ def of_stack(state: ClusterState, stack: str) -> str:
     """Return "compose" or "docker", or "new" if only the volumes in the stack's file could still decide."""
     if stack in state.compose_readings:
         return "compose"
-    return "new" if gate_is_open(state) and is_new(state, stack) else "docker"
+    return "new" if _is_new(state, stack) else "docker"
 
 
 def for_first_commit(state: ClusterState, stack: str) -> list[Change]:
@@ -39,7 +38,7 @@ def for_first_commit(state: ClusterState, stack: str) -> list[Change]:
 
 
 def _record(_now: int, _state: ClusterState, command: c.RecordComposeReading) -> Admitted:
-    return [Put(ComposeReading(id=command.stack), "new stack")], c.Result(id=command.stack)
+    return [Put(ComposeReading(id=command.stack), "read as in Compose")], c.Result(id=command.stack)
 
 
 def end_for_other_clients(
@@ -55,12 +54,4 @@ def end_for_other_clients(
     return [*changes, Delete("compose-reading", stack, "stack created by another client")], result
 
 
-COMMANDS = (
-    Declaration(
-        c.RecordComposeReading,
-        _record,
-        Permission.OWN_FOLLOW,
-        gated="stacks that are read as in Compose",
-        audit=ROUTINE,
-    ),
-)
+COMMANDS = (Declaration(c.RecordComposeReading, _record, Permission.OWN_FOLLOW, audit=ROUTINE),)
