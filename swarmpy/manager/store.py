@@ -9,7 +9,7 @@ from swarmpy import __version__
 from swarmpy.migrations.state import Converted, advance, convert
 from swarmpy.model import codec
 from swarmpy.ports import SnapshotData, UnreadableEntryError
-from swarmpy.state.changes import Batch, Put
+from swarmpy.state.changes import Batch, Change
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.serialization import load, save
 
@@ -34,7 +34,7 @@ class Store:
         return self._converted.state
 
     @property
-    def conversions(self) -> tuple[Put, ...]:
+    def conversions(self) -> tuple[Change, ...]:
         """The changes that `state` includes, and that the log still lacks."""
         return self._converted.changes
 

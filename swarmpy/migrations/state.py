@@ -11,15 +11,18 @@ A conversion yields the changes that bring a state to today's format. Each one m
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
-from swarmpy.migrations import cluster, stack_settings
+from swarmpy.migrations import cluster, service_defaults, stack_settings
 from swarmpy.model.objects import Node, RouteHealth, Task
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.state.changes import Batch, Change, Put
 from swarmpy.state.cluster_state import ClusterState, apply
 
-type Conversion = Callable[[ClusterState], Iterable[Put]]
+type Conversion = Callable[[ClusterState], Iterable[Change]]
 
 CONVERSIONS: tuple[Conversion, ...] = (
+    service_defaults.hide_dotfiles,
+    service_defaults.label_services,
+    service_defaults.label_releases,
     cluster.adopt_defaults,
     cluster.drop_unused_unlock_key,
     cluster.require_gateway,
@@ -37,7 +40,7 @@ class Converted:
     """The state as the Raft log has it, which is the same on managers of both releases."""
     state: ClusterState
     """What all other code reads. Its objects have the versions of `stored`, which a leader checks."""
-    changes: tuple[Put, ...] = ()
+    changes: tuple[Change, ...] = ()
     """What a leader commits to make `stored` equal to `state`."""
 
 
@@ -50,7 +53,7 @@ def convert(stored: ClusterState, earlier: ClusterState | None = None) -> Conver
     if stored.cluster is None or gate_is_open(stored):
         return Converted(stored, stored)
     state = stored
-    changes: list[Put] = []
+    changes: list[Change] = []
     for conversion in CONVERSIONS:
         if found := list(conversion(state)):
             state = state.with_unstamped(_shared(change, earlier) for change in found)
@@ -83,6 +86,6 @@ def _is_status(before: Converted, change: Change) -> bool:
     return isinstance(change.item, Node | RouteHealth)
 
 
-def _shared(change: Put, earlier: ClusterState | None) -> Put:
+def _shared(change: Change, earlier: ClusterState | None) -> Change:
     known = earlier.object(*change.key) if earlier else None
-    return Put(known) if known is not None and known == change.item else change
+    return Put(known) if isinstance(change, Put) and known is not None and known == change.item else change

@@ -55,7 +55,6 @@ class Backend:
     error_page: bytes = b""
     maintenance_page: bytes = b""
     """The content of the route's own pages. Where one is empty, the proxy's is shown."""
-    hides_dotfiles: bool = False
 
     @property
     def pools(self) -> dict[str, tuple[Server, ...]]:

@@ -24,15 +24,8 @@ def access_mode(container: ContainerSpec) -> str:
     return container.labels.get(LABEL, CLUSTER)
 
 
-def needs_read_only_label(old: ContainerSpec | None, new: ContainerSpec) -> bool:
-    """Return whether admission labels a container that is created, or changed from `old`.
-
-    One that was stored without the label, by a version before 0.9.0, keeps the whole API.
-    """
-    return _is_unlabelled_reader(new) and not (old and _is_unlabelled_reader(old))
-
-
-def _is_unlabelled_reader(container: ContainerSpec) -> bool:
+def is_unlabelled_reader(container: ContainerSpec) -> bool:
+    """Return whether the container mounts the Docker socket only read-only, and has no label for it."""
     flags = {mount.read_only for mount in container.mounts if is_docker_socket(mount)}
     return flags == {True} and LABEL not in container.labels
 

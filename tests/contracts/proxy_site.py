@@ -46,7 +46,7 @@ def config(routes: dict[str, str], certificates=None, version=1, node=None, **se
         percent, _, canaries = rest.partition("%")
         canary = CanaryServers(version, int(percent), servers(canaries)) if rest else None
         name = backend_name("web", route)
-        return Backend(name, "web", route, servers(stable), canary, hides_dotfiles=not route.dotfiles)
+        return Backend(name, "web", route, servers(stable), canary)
 
     backends = (backend(route, tasks) for label, tasks in routes.items() for route in parse(label))
     return ProxyConfig(Settings(**settings), tuple(backends), certificates, **node or {})

@@ -15,10 +15,14 @@ def plaintext(version):
     return bytes(backup.decrypt(BACKUPS[version].read_bytes(), passphrase(version)))
 
 
+def image_in(data):
+    """Return the state image in a backup's plaintext. It is also what a Raft snapshot holds."""
+    (manifest_size,) = struct.unpack_from(">I", data)
+    return data[4 + manifest_size :]
+
+
 def image(version):
-    """Return the state image, which is also what a Raft snapshot holds."""
-    (manifest_size,) = struct.unpack_from(">I", plaintext(version))
-    return plaintext(version)[4 + manifest_size :]
+    return image_in(plaintext(version))
 
 
 @functools.cache

@@ -6,7 +6,6 @@ from functools import reduce
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.api import render
 from swarmpy.api.resources.events import diff_events
@@ -23,7 +22,6 @@ from swarmpy.plan.cron import clock
 from swarmpy.plan.cron.notes import next_run
 from swarmpy.plan.cron.runs import runs_of
 from swarmpy.plan.diagnostics.explain import explain
-from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.problems.services import job_problems
@@ -376,10 +374,8 @@ def stored(state: ClusterState, text: str) -> ClusterState:
     return state.with_changes(ADMIT_STEP(at("2027-01-08T00:00Z"), state, command, None)[0])
 
 
-def empty_cluster(level: int = FEATURE_LEVEL) -> ClusterState:
-    state = PlanHarness(make_node("a")).state
-    assert state.cluster is not None
-    return state.with_changes([Put(replace(state.cluster, feature_level=level))])
+def empty_cluster() -> ClusterState:
+    return PlanHarness(make_node("a")).state
 
 
 @pytest.mark.parametrize(
@@ -398,16 +394,21 @@ def test_new_schedule_without_a_zone_uses_tz(before: list[str], text: str, due: 
     assert next_run(service) == f"next run 2027-01-08 03:00 {shown}"
 
 
-def test_existing_schedule_stays_in_utc() -> None:
-    state = stored(empty_cluster(FEATURE_LEVEL - 1), job("0 3 * * *"))
-    assert state.cluster is not None
-    state = state.with_changes([Put(replace(state.cluster, feature_level=FEATURE_LEVEL))])
-    assert next_run(stored(state, with_tz("Asia/Tokyo")).services["job"]).endswith("03:00 UTC")
-
-
-def test_schedule_in_tz_waits_for_the_upgrade() -> None:
-    with pytest.raises(FailedPrecondition, match="on every node"):
-        stored(empty_cluster(FEATURE_LEVEL - 1), with_tz("Asia/Tokyo"))
+@pytest.mark.parametrize(
+    ("versions", "shown"),
+    [
+        ([], "UTC"),
+        ([with_tz("Asia/Tokyo")], "UTC"),
+        ([with_tz("Asia/Tokyo", timezone="Europe/Berlin")], "CET"),
+        ([with_tz("Asia/Tokyo", timezone="Europe/Berlin"), with_tz("Asia/Tokyo")], "JST"),
+        ([job(None), with_tz("Asia/Tokyo")], "JST"),
+    ],
+)
+def test_the_default_utc_lasts_until_the_job_names_a_zone(versions: list[str], shown: str) -> None:
+    first = json.loads(with_tz("Asia/Tokyo"))
+    first["Labels"]["io.swarmpy.default.schedule-timezone"] = "UTC"
+    service = reduce(stored, [json.dumps(first), *versions], empty_cluster()).services["job"]
+    assert next_run(service).endswith(f"03:00 {shown}")
 
 
 def test_every_deployment_names_the_next_run_and_its_zone() -> None:

@@ -94,7 +94,7 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     pages: tuple[tuple[str, bytes], ...] = ()
     """The path and content of each page that the routes name."""
     hides_dotfiles: bool = False
-    """See `Service.hides_dotfiles`."""
+    """Set with all routes, because a node of the previous release serves their dotfiles without it."""
 
 
 class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):

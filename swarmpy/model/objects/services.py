@@ -81,7 +81,7 @@ class JobRuns(StrictStruct, frozen=True, kw_only=True):
     clock_offset: int = 0
     """The leader's wall clock minus cluster time, in ns; see plan/cron/clock.py."""
     default_timezone: str = ""
-    """The zone of a schedule that names none, from the job's TZ. One from before 0.9.0 has "", and UTC."""
+    """The zone of a schedule that names none, from the job's TZ. It is "" if a label makes that UTC."""
 
 
 class RebalanceMove(StrictStruct, frozen=True, kw_only=True):
@@ -268,7 +268,7 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     halted_by: str = ""
     """The ID of the release for which its tasks stay stopped; see plan/volume_lifecycle/halts.py."""
     hides_dotfiles: bool = False
-    """Whether the default of its routes' `dotfiles` applies. One from before 0.9.0 gets it when updated."""
+    """Set until the gate opens, because a leader of the previous release serves dotfiles without it."""
     initial_passwords: InitialPasswords | None = None
     """Set when a database's password variable changes, until a user confirms that."""
 

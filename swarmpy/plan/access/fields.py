@@ -227,6 +227,7 @@ LABELS: dict[str, Rule] = {
     **{option.label: partial(_engine_option, option) for option in engine_options.OPTIONS},
     dependencies.OPTIONAL_LABEL: free,
     **_prefixed(free, "docker-socket", "image", "image.platforms"),  # checked with the mount or the image
+    **_prefixed(free, "default.docker-socket", "default.schedule-timezone"),  # the first with the mount
     **_prefixed(free, "checkpoint", "may-complete", "release-snapshot", "temporary"),
     **_prefixed(free, "built", "built-over", "drain-delay", "listen-wait", "move-timeout", "skip-rebalance"),
     **_prefixed(free, "isolated", "leave-volume", "log-history", "project-mounts"),

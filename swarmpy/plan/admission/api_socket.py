@@ -6,11 +6,16 @@ from msgspec.structs import replace
 
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ContainerSpec, ServiceSpec, convert_spec, service_view
-from swarmpy.plan.api_socket import CLUSTER, LABEL, READ_ONLY, is_docker_socket, needs_read_only_label
+from swarmpy.plan.admission import default_labels
+from swarmpy.plan.api_socket import CLUSTER, LABEL, READ_ONLY, is_docker_socket, is_unlabelled_reader
 
 
 def _container(service: Service | None) -> ContainerSpec | None:
     return service.requested.view.task_template.container if service else None
+
+
+def _needs_label(spec: ServiceSpec) -> bool:
+    return is_unlabelled_reader(spec.task_template.container) and not default_labels.SOCKET.is_on(spec)
 
 
 def set_label(raw: dict[str, Any], old: Service | None) -> None:
@@ -19,8 +24,9 @@ def set_label(raw: dict[str, Any], old: Service | None) -> None:
     if container is None:
         return
     before = _container(old)
-    after = convert_spec(ContainerSpec, container)
-    if needs_read_only_label(before, after):
+    spec = convert_spec(ServiceSpec, raw)
+    after = spec.task_template.container
+    if _needs_label(spec):
         container["Labels"] = {**after.labels, LABEL: READ_ONLY}
     elif before and before.labels.get(LABEL) == after.labels.get(LABEL) == READ_ONLY:
         only_removes = all(mount in before.mounts for mount in after.mounts)
@@ -29,9 +35,9 @@ def set_label(raw: dict[str, Any], old: Service | None) -> None:
 
 
 def as_admitted(spec: ServiceSpec, old: Service | None) -> ServiceSpec:
-    """Return the spec with the label that admission would add."""
+    """Return the spec with the container's label that admission would add."""
     container = spec.task_template.container
-    if not needs_read_only_label(_container(old), container):
+    if not _needs_label(replace(spec, labels=default_labels.labels_for(spec, old))):
         return spec
     labelled = replace(container, labels={**container.labels, LABEL: READ_ONLY})
     return replace(spec, task_template=replace(spec.task_template, container_spec=labelled))

@@ -1,7 +1,5 @@
 """Admission rules for scheduled jobs, and `service run`."""
 
-from contextlib import suppress
-
 from msgspec.structs import replace
 
 from swarmpy.model.commands import Result, RunJob
@@ -9,7 +7,8 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.labels.cron import LABEL, QUEUE, Schedule, parse_timezone
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import JobRun, JobRuns, Service
-from swarmpy.plan import levels
+from swarmpy.model.specs import ServiceSpec
+from swarmpy.plan.admission import default_labels
 from swarmpy.plan.cron import runs
 from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.state.changes import Put
@@ -24,7 +23,7 @@ def is_scheduled(old: Service | None, new: Service) -> bool:
 
 def apply_spec(now: int, state: ClusterState, old: Service | None, new: Service) -> Service:
     """Set the next due time of a created or updated job, and keep its iteration. Raises InvalidArgument."""
-    zone = _default_timezone(state, old, new)
+    zone = _default_timezone(new.view)
     schedule = runs.schedule_of(replace(new, runs=JobRuns(default_timezone=zone)))
     due = schedule.next_after(runs.wall_time(now, new)) if schedule else 0
     if schedule is not None and not due:
@@ -47,18 +46,15 @@ def apply_spec(now: int, state: ClusterState, old: Service | None, new: Service)
     return new
 
 
-def _default_timezone(state: ClusterState, old: Service | None, new: Service) -> str:
-    """Return `JobRuns.default_timezone` for the job's new spec. Raises FailedPrecondition."""
-    is_older = old is not None and old.runs is not None and not old.runs.default_timezone
-    if LABEL not in new.view.labels or (old is not None and is_older and runs.schedule_of(old)):
+def _default_timezone(spec: ServiceSpec) -> str:
+    """Return `JobRuns.default_timezone` for a job's spec."""
+    if LABEL not in spec.labels or default_labels.TIMEZONE.is_on(spec):
         return ""
-    variables = dict(entry.partition("=")[::2] for entry in new.view.task_template.container.env)
-    zone = "UTC"
-    with suppress(ValueError):  # such as a POSIX rule, which names no zone
-        zone = parse_timezone(variables.get("TZ", zone).removeprefix(":"))
-    if zone != "UTC" and f"{LABEL}-timezone" not in new.view.labels:
-        levels.require_gate(state, "schedules that take their time zone from TZ")
-    return zone if levels.gate_is_open(state) else ""
+    variables = dict(entry.partition("=")[::2] for entry in spec.task_template.container.env)
+    try:
+        return parse_timezone(variables.get("TZ", "UTC").removeprefix(":"))
+    except ValueError:  # such as a POSIX rule, which names no zone
+        return "UTC"
 
 
 def run(now: int, state: ClusterState, command: RunJob) -> Admitted:

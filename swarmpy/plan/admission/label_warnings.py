@@ -21,6 +21,7 @@ from swarmpy.model.labels.volumes import FROM_LABEL
 from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
 from swarmpy.model.objects import Service
 from swarmpy.plan import api_socket
+from swarmpy.plan.admission import default_labels
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.orchestrator.drain_delay import DRAIN_LABEL
 from swarmpy.plan.orchestrator.moves import TIMEOUT_LABEL
@@ -31,6 +32,7 @@ KNOWN = {
     **dict.fromkeys((*devices.FLAGS, api_socket.LABEL, images.LABEL, images.PLATFORMS_LABEL), "container"),
     **dict.fromkeys((DRAIN_LABEL, TIMEOUT_LABEL, readiness.LABEL, AFFINITY_LABEL), "service"),
     **dict.fromkeys((*lifecycle_hooks.LABELS, *(one.label for one in engine_options.OPTIONS)), "container"),
+    **{default.label: "service" for default in default_labels.ALL},
     project_mounts.LABEL: "container",
     FROM_LABEL: "container",
     ISOLATED_LABEL: "container",

@@ -28,6 +28,7 @@ from swarmpy.plan.admission import (
     api_socket,
     autoscale,
     cron,
+    default_labels,
     dependencies,
     image_references,
     limits,
@@ -41,7 +42,7 @@ from swarmpy.plan.canary import obstacles, staging
 from swarmpy.plan.canary.status import ROLLED_BACK
 from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.dependencies import holds
-from swarmpy.plan.levels import gate_is_open, require_gate
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup import references
 from swarmpy.plan.lookup.needs import affects_routes
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
@@ -65,6 +66,7 @@ _MODES = {"Replicated", "Global", "ReplicatedJob", "GlobalJob"}
 def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
     """Admit POST /services/create at cluster time `now` (ns). Raises ClusterError."""
     raw = normalise(parse_spec(command.spec), command.fallback_name)
+    default_labels.set_labels(raw, None)
     api_socket.set_label(raw, None)
     image_references.pin(state, raw)
     text, spec = _validate(state, raw)
@@ -84,7 +86,7 @@ def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
         created_at=now,
         last_execution=0 if MODES[spec.mode.api_name].rolling else now,
         ports=ports.resolve(state, command.id, spec.ports, ()),
-        hides_dotfiles=_hides_dotfiles(state, spec),
+        hides_dotfiles=not gate_is_open(state),
     )
     if cron.is_scheduled(None, service):
         service = cron.apply_spec(now, state, None, service)
@@ -116,6 +118,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
         )
     updated, warnings = apply_update(now, state, service, command)
     warnings += api_socket.warnings(service, updated, command.spec)
+    warnings += tuple(default_labels.warnings(updated, command.spec))
     updated = shared.infer(state, service, updated)
     autoscale.check_not_scaling(service, updated, command)
     obstacles.check(state, service.requested, updated)
@@ -125,20 +128,12 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
     if not command.skip_canary:  # a stack's rollback returns to a count that was admitted before
         single_writer.check(state, service, updated)
     stored = _store_update(now, state, service, updated, skip_canary=command.skip_canary)
-    hides_dotfiles = _hides_dotfiles(state, updated.view) or service.hides_dotfiles
-    stored = replace(stored, shared_volumes=updated.shared_volumes, hides_dotfiles=hides_dotfiles)
+    stored = replace(stored, shared_volumes=updated.shared_volumes, hides_dotfiles=not gate_is_open(state))
     if service.active_canary and stored.canary and stored.canary.state == "promoted":
         warnings += (f"the canary of service {service.name} is promoted, because its label was removed",)
     return [Put(stored, "service update")], Result(
         id=service.id, warnings=warnings + service_warnings(state, service, updated)
     )
-
-
-def _hides_dotfiles(state: ClusterState, spec: ServiceSpec) -> bool:
-    """Return `Service.hides_dotfiles` for a spec that is stored now. Raises FailedPrecondition."""
-    if any(route.dotfiles for route in spec.routes):
-        require_gate(state, "routes with the option dotfiles")
-    return bool(spec.routes) and gate_is_open(state)
 
 
 def _store_update(now: int, state: ClusterState, old: Service, new: Service, *, skip_canary: bool) -> Service:
@@ -195,6 +190,7 @@ def _read_update(
     latest = service.requested
     preserve_port_extensions(raw, latest)
     drop_stale_platforms(raw, latest)
+    default_labels.set_labels(raw, service)
     api_socket.set_label(raw, service)
     image_references.pin(state, raw, latest.view.task_template.container.image)
     text, spec = _validate(state, raw)

@@ -38,7 +38,7 @@ def with_service_routes(
         entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
         pages = tuple(pages_of(state, state.services[key].view).items())
         entry = _with_label(entry, tuple(own))
-        entries[key] = replace(entry, pages=pages, hides_dotfiles=state.services[key].hides_dotfiles)
+        entries[key] = replace(entry, pages=pages, hides_dotfiles=True)
     return replace(
         table,
         endpoints=_endpoints(state, table, routes.keys()),

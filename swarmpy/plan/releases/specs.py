@@ -10,6 +10,7 @@ import zlib
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from swarmpy.model.images import pushed_id
 from swarmpy.model.objects import Network, ReleaseSpec, Service
@@ -32,7 +33,7 @@ def of_service(state: ClusterState, service: Service) -> ReleaseSpec:
         raw["Mode"] = {"Replicated": {}}
     text = _canonical(raw)
     return ReleaseSpec(
-        id=_digest(f"service {stack_of(service)} ".encode() + text),
+        id=_service_key(stack_of(service), text),
         stack=stack_of(service),
         kind="service",
         name=service.name,
@@ -52,6 +53,14 @@ def of_network(stack: str, network: Network) -> ReleaseSpec:
     return ReleaseSpec(id=key, stack=stack, kind="network", name=network.name, data=zlib.compress(text))
 
 
+def with_labels(spec: ReleaseSpec, labels: dict[str, str]) -> ReleaseSpec:
+    """Return a kept service spec with further labels, and so with another ID."""
+    raw = json.loads(text_of(spec))
+    raw["Labels"] |= labels
+    text = _canonical(raw)
+    return replace(spec, id=_service_key(spec.stack, text), data=zlib.compress(text))
+
+
 def text_of(spec: ReleaseSpec) -> str:
     """Return a kept spec as JSON."""
     return zlib.decompress(spec.data).decode()
@@ -60,6 +69,10 @@ def text_of(spec: ReleaseSpec) -> str:
 def container_digest(service: Service) -> str:
     """Return a value that is equal for services that run the same image with the same settings."""
     return _digest(_canonical(msgspec.to_builtins(service.view.task_template.container)))[:12]
+
+
+def _service_key(stack: str, text: bytes) -> str:
+    return _digest(f"service {stack} ".encode() + text)
 
 
 def _canonical(raw: Any) -> bytes:

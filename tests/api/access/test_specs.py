@@ -31,6 +31,7 @@ ROWS: list[tuple[dict[str, Any], str, str]] = [
     (volume('{{index .Service.Labels "v"}}') | label("v", "shop_v"), "Mounts", "privileged"),
     (volume('shop_{{printf "%s" "v"}}'), "Mounts", "privileged"),
     (container(Mounts=[SOCKET]), "Mounts", "privileged"),
+    (container(Mounts=[SOCKET | {"ReadOnly": True}]) | label("io.swarmpy.default.docker-socket", "cluster"), "Mounts", "privileged"),
     (container(Mounts=[SOCKET], Labels={"io.swarmpy.docker-socket": "read-only"}), "Mounts", "docker-socket"),
     (mount(Type="tmpfs", TmpfsOptions={"Options": [["suid"]]}), "TmpfsOptions.Options", "privileged"),
     (container(CapabilityAdd=["cap_sys_admin"]), "CapabilityAdd", "capability=SYS_ADMIN"),
@@ -88,7 +89,8 @@ async def test_refused_until_granted(team: Team, patch: dict[str, Any], field: s
         assert status == 403, reply
         assert field in reply["message"]
         assert f"needs the grant {grant}," in reply["message"]
-        is_advised = patch != container(Mounts=[SOCKET]) and not grant.startswith(("port=", "host-port="))
+        gives_root = grant == "privileged" and SOCKET["Source"] in str(patch)
+        is_advised = not gives_root and not grant.startswith(("port=", "host-port="))
         assert reply["message"].endswith(shlex.join(["swarmpy", "grant", "add", "shop", grant])) == is_advised
     assert team.state is before
     await team.grant(grant)

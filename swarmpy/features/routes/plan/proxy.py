@@ -67,7 +67,6 @@ def _backends(
             canary,
             error_page=pages.get(route.error_page, b""),
             maintenance_page=pages.get(route.maintenance_page or route.error_page, b""),
-            hides_dotfiles=service.hides_dotfiles and not route.dotfiles,
         )
         found.append(_with_versions(plain, versioned, lost_peers))
     return tuple(found)

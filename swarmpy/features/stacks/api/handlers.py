@@ -22,7 +22,7 @@ from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_a
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan import ports, temporary
 from swarmpy.features.stacks.plan.deploy.model import render_step
-from swarmpy.features.stacks.plan.settings import deployment, stored
+from swarmpy.features.stacks.plan.settings import defaults, deployment, stored
 from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files, with_layer_databases
 from swarmpy.model.bundles import is_plain_path
 from swarmpy.model.commands import CreateNetwork, RecordComposeReading
@@ -114,10 +114,11 @@ class StacksApi:
         ]
 
     async def settings(self, request: web.Request) -> web.Response:
-        """List what operators have set on a stack."""
+        """List what operators have set on a stack, and the defaults that it does not have."""
         state = await self._context.control().read_state()
         name = request.match_info["name"]
-        listed = [item._asdict() for item in deployment.listed(state, name)]
+        whole = await self._context.unfiltered_control().read_state()
+        listed = [item._asdict() for item in (*deployment.listed(state, name), *defaults.listed(whole, name))]
         return render.json_response({"settings": listed, "routed": stored.routed(stored.of(state, name))})
 
     async def check(self, request: web.Request) -> web.Response:

@@ -118,7 +118,7 @@ def settings(parsed: ParsedArgs) -> int:
         {
             "Service": escape_control(item["service"]),
             "Setting": escape_control(item["summary"]),
-            "Origin": "an earlier file" if item["from_file"] else "a command",
+            "Origin": _origin(item),
             "Command": escape_control(item["command"]),
         }
         for item in client.get(f"/swarmpy/v1/stacks/{name}/settings")["settings"]
@@ -127,6 +127,12 @@ def settings(parsed: ParsedArgs) -> int:
         warn(f"Nothing found in stack: {name}")
     print_list(rows, headers, tuple(headers), format_=parsed.get_str("format"), quiet=False)
     return 0
+
+
+def _origin(setting: dict[str, Any]) -> str:
+    if setting["from_file"]:
+        return "an earlier file"
+    return {"default": "an upgrade", "reading": "its first deployment"}.get(setting["kind"], "a command")
 
 
 def remove(parsed: ParsedArgs) -> int:

@@ -176,7 +176,7 @@ def _restrictions(backend: Backend, settings: Settings, directory: str, *, has_t
         yield " http-request sc-inc-gpc0(2)"  # so a refused request does not count
     if route.basic_auth:
         yield f" http-request auth realm {word(route.host)} unless {{ http_auth({name}) }}"
-    if backend.hides_dotfiles:
+    if not route.dotfiles:
         yield _hide_dotfiles(route)
     if route.maintenance:
         maintenance = page(503, "Down for maintenance", "Please try again in a few minutes.")

@@ -19,6 +19,7 @@ from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.access.roles import restricted
+from swarmpy.plan.admission import default_labels
 from swarmpy.plan.admission.volume import departures, single_writer
 from swarmpy.plan.admission.volume.shared import obsolete_warnings
 from swarmpy.plan.admission.volume.warnings import definition_conflicts
@@ -154,9 +155,11 @@ def _canary_note(draft: Draft, old: Service | None, new: Service) -> str:
 
 
 def _create(draft: Draft, spec: dict[str, Any], auth: str, replaced: Service | None) -> None:
-    """Create the service. A recreated one keeps the registry credentials of the one that it replaces."""
+    """Create the service. A recreated one keeps its registry credentials and its labels for defaults."""
     name = spec["Name"]
     old = replaced.requested if replaced else None
+    if old:
+        spec["Labels"] = default_labels.labels_for(service_view(compact_json(spec)), old)
     if old and not auth:  # a deployer's stay with their repository, as in an update
         images = (view.task_template.container.image for view in (old.view, service_view(compact_json(spec))))
         auth = (

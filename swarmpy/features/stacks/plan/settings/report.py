@@ -23,10 +23,10 @@ _VARIABLE = "TaskTemplate.ContainerSpec.Env["
 
 
 class Item(NamedTuple):
-    """One setting. `kind` is route, the name of a route's option, stopped, scaled or suspended."""
+    """One setting. `kind` is route, a route's option, stopped, scaled, suspended, default or reading."""
 
     service: str
-    """The name of the service, or "" if no service has the route now."""
+    """The name of the service, or "" for the whole stack and for a route that no service has now."""
     kind: str
     route: str
     summary: str
