@@ -1,8 +1,5 @@
 """Hypothesis draws the same examples on every run; `--hypothesis-profile explore` draws new ones."""
 
-from collections.abc import Iterator
-
-import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
@@ -14,11 +11,8 @@ settings.register_profile("explore", settings.get_profile("seeded"), derandomize
 settings.load_profile("seeded")
 
 
-@pytest.fixture(scope="session", autouse=True)
-def examples_independent_of_imports() -> Iterator[None]:
+def pytest_sessionstart() -> None:
     """Hypothesis mixes in literals from the modules imported so far, which depends on the tests that a worker ran
-    before. It has no setting for that."""
-    with pytest.MonkeyPatch.context() as patch:
-        if settings().derandomize:
-            patch.setattr(providers, "_get_local_constants", providers.Constants)
-        yield
+    before, and it parses all of those modules to find them. It has no setting for that."""
+    if settings().derandomize:
+        providers._get_local_constants = providers.Constants
