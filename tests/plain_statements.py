@@ -3,12 +3,14 @@
 import ast
 from collections.abc import Iterator
 
+from tests import syntax
+
 PREDICATES = ("all", "any", "bool", "isinstance", "startswith", "endswith")
 
 
 def violations(source: str) -> Iterator[tuple[int, str]]:
     """Yield the line of each such expression in a module, and what to write instead."""
-    for parent in ast.walk(ast.parse(source)):
+    for parent in syntax.nodes(source):
         for node in ast.iter_child_nodes(parent):
             if isinstance(node, ast.IfExp):
                 complaint = _check_conditional(node, parent)

@@ -3,6 +3,8 @@
 import ast
 import re
 
+from tests import syntax
+
 STARTS = re.compile(
     r".*subprocess_(exec|shell)|subprocess\.(run|Popen|call|check_\w+|get\w*output)"
     r"|os\.(fork\w*|system|popen|(posix_)?spawn\w*)|pty\.(fork|spawn)|multiprocessing\..*|.*ProcessPoolExecutor"
@@ -33,9 +35,9 @@ OWN_STARTS = {
 def starts_processes(source: str) -> bool:
     """Return whether a module names a function that starts a process."""
     names = []
-    for node in ast.walk(ast.parse(source)):
+    for node in syntax.nodes(source):
         if isinstance(node, ast.Attribute):
             names.append(f"{getattr(node.value, 'id', '')}.{node.attr}")
         elif isinstance(node, ast.ImportFrom):
             names += [f"{node.module}.{alias.name}" for alias in node.names]
-    return any(map(STARTS.fullmatch, names))
+    return any(map(STARTS.fullmatch, set(names)))

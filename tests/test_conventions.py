@@ -2,7 +2,6 @@
 
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
 
 import pytest
 
@@ -20,9 +19,9 @@ HEAVY_MODULES = (
 )
 
 
-@pytest.mark.parametrize("rule", conventions.RULES, ids=lambda rule: rule.__name__)
-def test_convention(rule: Callable[[], Iterator[str]]) -> None:
-    assert list(rule()) == []
+@pytest.mark.parametrize("folder", conventions.RULES)
+def test_conventions_hold(folder: str) -> None:
+    assert list(conventions.violations(folder)) == []
 
 
 @pytest.mark.parametrize(

@@ -39,7 +39,8 @@ def operands(node):
 def phrases_tested(source):
     """Yield the literals that are tested for: those of several words, and any in a message's field."""
     for node in ast.walk(ast.parse(source)):
-        found = operands(node)
+        if not (found := operands(node)):
+            continue
         is_message = any(getattr(item, "attr", "") in MESSAGE_FIELDS for item in found)
         texts = [
             item.value for item in found if isinstance(item, ast.Constant) and isinstance(item.value, str)
