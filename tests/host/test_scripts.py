@@ -40,22 +40,26 @@ def vagrant(tmp_path: Path, *words: str, **settings: str) -> subprocess.Complete
     )
 
 
+def read_settings(**settings: str) -> subprocess.CompletedProcess[str]:
+    """Print the machines' names without Vagrant, which takes seconds to start."""
+    program = "lab = SwarmpyLab::Settings.new(ENV); puts (lab.nodes + lab.bare_machines).map(&:name)"
+    command = ["ruby", "-r", ROOT / "vagrant/settings.rb", "-e", program]
+    environment = {"PATH": os.environ["PATH"], **settings}
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+
 @pytest.mark.slow
 @pytest.mark.vagrant
-def test_the_vagrantfile_is_valid_and_has_five_machines(tmp_path: Path) -> None:
-    done = vagrant(tmp_path, "validate")
+def test_the_vagrantfile_is_valid(tmp_path: Path) -> None:
+    done = vagrant(tmp_path, "validate", SWARMPY_BARE="1")
     assert done.returncode == 0, done.stderr
-    rows = [line.split(",") for line in vagrant(tmp_path, "status", "--machine-readable").stdout.splitlines()]
-    assert [row[1] for row in rows if row[2:3] == ["state"]] == ["m1", "m2", "m3", "w1", "w2"]
 
 
-@pytest.mark.slow
 @pytest.mark.vagrant
-def test_bare_machines_are_defined_on_request(tmp_path: Path) -> None:
-    assert vagrant(tmp_path, "validate", SWARMPY_BARE="2").returncode == 0
-    status = vagrant(tmp_path, "status", "--machine-readable", SWARMPY_BARE="2")
-    rows = [line.split(",") for line in status.stdout.splitlines()]
-    assert [row[1] for row in rows if row[2:3] == ["state"]][-3:] == ["w2", "b1", "b2"]
+def test_there_are_five_machines_and_bare_ones_on_request() -> None:
+    five = ["m1", "m2", "m3", "w1", "w2"]
+    assert read_settings().stdout.split() == five
+    assert read_settings(SWARMPY_BARE="2").stdout.split() == [*five, "b1", "b2"]
 
 
 @pytest.mark.slow
@@ -80,11 +84,18 @@ def test_a_name_is_not_taken_for_the_id_of_another_projects_machine(tmp_path: Pa
 
 @pytest.mark.slow
 @pytest.mark.vagrant
+def test_vagrant_stops_at_a_bad_setting(tmp_path: Path) -> None:
+    done = vagrant(tmp_path, "validate", SWARMPY_MANAGERS="0")
+    assert done.returncode == 1
+    assert done.stderr.startswith("SWARMPY_MANAGERS is ")
+
+
+@pytest.mark.vagrant
 @pytest.mark.parametrize(
     ("name", "value"), [("MANAGERS", "0"), ("MEMORY", "2G"), ("SUBNET", "192.168.300.0/24")]
 )
-def test_a_bad_setting_is_refused_by_name(tmp_path: Path, name: str, value: str) -> None:
-    done = vagrant(tmp_path, "validate", **{f"SWARMPY_{name}": value})
+def test_a_bad_setting_is_refused_by_name(name: str, value: str) -> None:
+    done = read_settings(**{f"SWARMPY_{name}": value})
     assert done.returncode == 1
     assert done.stderr.startswith(f"SWARMPY_{name} is ")
 

@@ -54,7 +54,7 @@ def _docker_cli() -> str:
 
 
 def _vagrant() -> str:
-    if missing := missing_programs(vagrant="vagrant-libvirt"):
+    if missing := missing_programs(vagrant="vagrant-libvirt", ruby="ruby"):
         return missing
     with tempfile.TemporaryDirectory() as home:  # the tests, too, see only the plugins of the system
         environment = os.environ | {"VAGRANT_HOME": home, "VAGRANT_CHECKPOINT_DISABLE": "1"}
