@@ -7,6 +7,7 @@ import subprocess
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -58,8 +59,10 @@ def lab() -> Iterator[Lab]:
 async def balancer(request: pytest.FixtureRequest, lab: Lab) -> AsyncIterator[Balancer]:
     made = FACTORIES[request.param]()
     assert await made.probe()
-    yield made
-    for space in (lab.client, *lab.backends.values()):
+    with patch.object(made, "apply", wraps=made.apply) as applied:
+        yield made
+    used = {one.args[0] for one in applied.call_args_list}
+    for space in (lab.client, *used.intersection(lab.backends.values())):
         await made.clear(space)
         assert await made.observe(space) == ""
         assert "swarmpy" not in leftovers(request.param, space).lower()

@@ -32,6 +32,13 @@ def ip(command: str) -> str:
     return done.stdout
 
 
+def ip_batch(namespace: str, *commands: str) -> None:
+    """Run commands of `ip` in a named namespace, with one process."""
+    words = ["ip", "-n", namespace, "-batch", "-"]
+    done = subprocess.run(words, input="\n".join(commands), capture_output=True, text=True, check=False)
+    assert done.returncode == 0, f"ip {commands}: {done.stderr}"
+
+
 class Lab:
     """A set of namespaces connected by bridges."""
 
@@ -49,21 +56,19 @@ class Lab:
         return f"/run/netns/{full}"
 
     def bridge(self, name: str) -> None:
-        ip(f"-n {self.name(self.hub)} link add {name} type bridge")
-        ip(f"-n {self.name(self.hub)} link set {name} up")
+        ip(f"-n {self.name(self.hub)} link add {name} up type bridge")
         run_in_netns(self.hub, _write, "/proc/sys/net/bridge/bridge-nf-call-iptables", "0")
         run_in_netns(self.hub, _write, "/proc/sys/net/bridge/bridge-nf-call-ip6tables", "0")
 
     def plug(self, space: str, link: str, bridge: str, *addresses: str, mac: str = "") -> None:
         """Connect the namespace to the bridge with a veth pair."""
         port, hub, own = f"p{next(_numbers)}", self.name(self.hub), self.name(space)
-        ip(f"-n {hub} link add {port} type veth peer name {link} netns {own}")
-        ip(f"-n {hub} link set {port} master {bridge} up")
-        if mac:
-            ip(f"-n {own} link set {link} address {mac}")
+        ip(f"-n {hub} link add {port} master {bridge} up type veth peer name {link} netns {own}")
+        commands = [f"link set {link} address {mac}"] if mac else []
         for address in addresses:
-            ip(f"-n {own} address add {address} dev {link}" + (" nodad" if ":" in address else ""))
-        ip(f"-n {own} link set {link} up")
+            options = "nodad" if ":" in address else ""
+            commands.append(f"address add {address} dev {link} {options}")
+        ip_batch(own, *commands, f"link set {link} up")
 
     @staticmethod
     def name(space: str) -> str:
@@ -71,8 +76,10 @@ class Lab:
 
     def close(self) -> None:
         self.server.close()
-        for space in reversed(self.spaces):
-            subprocess.run(["ip", "netns", "del", space], capture_output=True, check=False)
+        commands = "\n".join(f"netns del {space}" for space in reversed(self.spaces))
+        subprocess.run(
+            ["ip", "-force", "-batch", "-"], input=commands.encode(), capture_output=True, check=False
+        )
 
 
 def _write(path: str, value: str) -> None:

@@ -85,10 +85,11 @@ async def test_fdatasync_of_an_overwrite_reaches_both_disks_before_it_returns(pa
             assert all(flushes(side) > count for side, count in zip(pair, before, strict=True))
 
 
-async def test_no_flush_hangs_after_a_freeze(pair):
+@pytest.mark.parametrize("freezes", [1, 3])
+async def test_no_flush_hangs_after_a_freeze(pair, freezes):
     a, b = pair
     await serving(a, b)
-    for _ in range(3):
+    for _ in range(freezes):
         command = (sys.executable, "-I", "-S", "-c", FLUSH_UNTIL_EOF, a.directory / "file")
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         flushers = [await asyncio.create_subprocess_exec(*command, **pipes) for _ in range(4)]

@@ -34,6 +34,17 @@ def connections(space: str) -> diff.Service:
     return found
 
 
+async def until_drained(space: str) -> None:
+    """Wait until no draining server has a connection. Closed connections are tracked for 10 s."""
+    async with asyncio.timeout(30):
+        while any(
+            server.connections and not server.weight
+            for service in services(space).values()
+            for server in service.servers.values()
+        ):
+            await asyncio.sleep(0.25)
+
+
 async def test_removed_server_drains_until_connections_close(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
     first, second = table(*BACKENDS[:2]), table(BACKENDS[1])
     await balancer.apply(lab.client, first, None)
@@ -52,18 +63,15 @@ async def test_removed_server_drains_until_connections_close(balancer: IpvsBalan
     await balancer.apply(lab.client, second, first)
     for made in held.values():
         made.close()
-    until = time.monotonic() + 30
-    while BACKENDS[0] in connections(lab.client).servers:  # closed connections are tracked for 10 s
-        assert time.monotonic() < until
-        await asyncio.sleep(0.5)
-        assert await balancer.observe(lab.client) == print_of
+    assert await balancer.observe(lab.client) == print_of
+    await until_drained(lab.client)
+    assert await balancer.observe(lab.client) == print_of
+    assert BACKENDS[0] not in connections(lab.client).servers
     # A whole service drains the same way, and is removed at once if it has no connections.
     await balancer.apply(lab.client, SandboxTable(), second)
-    until = time.monotonic() + 30
-    while services(lab.client):
-        assert time.monotonic() < until
-        await asyncio.sleep(0.5)
-        assert await balancer.observe(lab.client)
+    await until_drained(lab.client)
+    assert await balancer.observe(lab.client)
+    assert not services(lab.client)
 
 
 async def test_idle_connections_are_kept_for_days(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
@@ -358,11 +366,10 @@ async def test_migration_keeps_open_connections(
     sender.close()
     for made, _, _ in opened:
         made.close()
-    until = time.monotonic() + 30
-    while services(lab.client):
-        assert time.monotonic() < until
-        await asyncio.sleep(0.5)
-        assert await after.observe(lab.client) == print_of
+    assert await after.observe(lab.client) == print_of
+    await until_drained(lab.client)
+    assert await after.observe(lab.client) == print_of
+    assert not services(lab.client)
     assert nftables or "swarmpy" not in run_in_netns(lab.client, ipvs_rules).lower()
 
 

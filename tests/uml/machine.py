@@ -136,6 +136,15 @@ def python(code: str, **more) -> RunResult:
     return run([sys.executable, "-c", code], **more)
 
 
+def pytest_command(*arguments: str) -> list[str]:
+    """Return a command for `run` that starts pytest with only the plugins that the cases need.
+
+    The others, and what the suite's conftest.py imports, take long to load under User-mode Linux.
+    """
+    plugins = ("-p", "asyncio", "-p", "timeout", "--disable-plugin-autoload", "--noconftest")
+    return [sys.executable, "-m", "pytest", "-q", "--tb=short", "--durations=10", *plugins, *arguments]
+
+
 class Running:
     """A running machine. `voice` is an unbuffered pipe of what its command writes to SERIAL_DEVICE; the reader closes
     it.

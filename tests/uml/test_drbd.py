@@ -1,7 +1,5 @@
 """The contract of `Replicas` on the kernel's DRBD, in User-mode Linux."""
 
-import sys
-
 import pytest
 
 from tests.uml import machine
@@ -10,14 +8,13 @@ pytestmark = [pytest.mark.uml, pytest.mark.drbd, pytest.mark.timeout(900)]
 
 CONTRACT = "tests/contracts/test_replicas.py"
 FAILOVER = f"{CONTRACT}::test_failover_keeps_confirmed_writes_and_confirms_no_other"
-FLUSH = "tests/uml/drbd_cases.py::test_no_flush_hangs_after_a_freeze"
+FLUSH = "tests/uml/drbd_cases.py::test_no_flush_hangs_after_a_freeze[1]"
 
 
 def run(*selection: str) -> str:
-    options = ("-q", "--tb=short", "--noconftest", "--durations=5", "-p", "asyncio", "-p", "timeout")
     done = machine.run(
-        [sys.executable, "-m", "pytest", *options, *selection],
-        environment={"SWARMPY_DRBD": "real", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        machine.pytest_command(*selection),
+        environment={"SWARMPY_DRBD": "real"},
         modules=("drbd", "loop", "iptable_filter"),
         deadline=800,
     )

@@ -4,7 +4,6 @@ One boot runs the short cases, and a second the long ones.
 """
 
 import ast
-import sys
 from collections.abc import Collection
 from xml.etree import ElementTree
 
@@ -46,11 +45,13 @@ SHORT = CASES - LONG
 
 def run(cases: Collection[str]) -> dict[str, list[str]]:
     """Return each case's results by name, one per parameter set."""
+    options = ("-p", "tests.plugins.event_loops", "-rP", "-o", "timeout=200", "--junitxml=/run/out/junit.xml")
     done = machine.run(
-        [sys.executable, "-m", "pytest", "-p", "no:randomly", "-q", "--tb=short", "-rP", "--durations=10",
-         "-o", "timeout=200", "--junitxml=/run/out/junit.xml", *sorted(cases, reverse=True)],
-        modules=MODULES, environment={"SWARMPY_BALANCER": "ipvs"}, deadline=560,
-    )  # fmt: skip
+        machine.pytest_command(*options, *sorted(cases, reverse=True)),
+        modules=MODULES,
+        environment={"SWARMPY_BALANCER": "ipvs"},
+        deadline=560,
+    )
     print(done.output)
     assert "junit.xml" in done.files, done.output
     found: dict[str, list[str]] = {}
