@@ -35,8 +35,8 @@ class Store:
 
     @property
     def conversions(self) -> tuple[Change, ...]:
-        """The changes that `state` includes, and that the log still lacks."""
-        return self._converted.changes
+        """The changes that `state` includes, and that the log still lacks, at its present time."""
+        return convert(self._converted.stored).changes if self._converted.changes else ()
 
     def encode_entry(self, batch: Batch) -> bytes:
         """Encode a batch as a Raft entry.

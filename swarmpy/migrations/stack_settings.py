@@ -22,13 +22,15 @@ def of_stacks(state: ClusterState) -> Iterator[Put]:
     """Record the settings of each stack that has some, and no record of them."""
     stacks = {release.stack for release in state.releases} | state.follows.rows.keys()
     for stack in sorted(stacks - state.stack_settings.rows.keys()):
-        settings = unchanged = initial(state, stack)
         follow = state.follows.get(stack)
-        if follow and follow.settings:
-            labels = follow.settings.routes.items()
-            given = ((f"{stack}_{key}", text) for key, label in labels for text in routes.split_routes(label))
-            settings = changes.with_routes(settings, given)
-        if last := next((one for one in reversed(history.releases_of(state, stack)) if one.specs), None):
+        labels = follow.settings.routes if follow and follow.settings else {}
+        last = next((one for one in reversed(history.releases_of(state, stack)) if one.specs), None)
+        if not labels and (last is None or _is_as_declared(last)):
+            continue
+        unchanged = initial(state, stack)
+        given = [(f"{stack}_{key}", text) for key in labels for text in routes.split_routes(labels[key])]
+        settings = changes.with_routes(unchanged, given)
+        if last is not None:
             settings = _with_manual_changes(state, settings, last)
         if settings != unchanged:
             yield Put(settings, "settings converted")
@@ -37,10 +39,14 @@ def of_stacks(state: ClusterState) -> Iterator[Put]:
 def of_releases(state: ClusterState) -> Iterator[Put]:
     """Record the settings that each release's specs include, which a rollback must tell from the file's."""
     for release in state.releases:
-        if release.settings is None:
+        if release.settings is None and not _is_as_declared(release):
             empty = StackSettings(id=release.stack)
             if (settings := _with_manual_changes(state, empty, release)) != empty:
                 yield Put(replace(release, settings=settings), "settings converted")
+
+
+def _is_as_declared(release: Release) -> bool:
+    return release.source in ("deploy", "rollback") and not release.overrides
 
 
 def _with_manual_changes(state: ClusterState, settings: StackSettings, release: Release) -> StackSettings:

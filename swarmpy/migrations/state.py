@@ -3,7 +3,7 @@
 A conversion yields the changes that bring a state to today's format. Each one must:
 
 - go by the state's content, and yield nothing for today's format, because it runs again after Raft entries;
-- read neither nodes, nor route health, nor what changes in a task's life, whose updates do not run it again;
+- read and write only the kinds in `INPUTS`, because no other change runs it again;
 - write only what the previous release reads with the same meaning, because that may lead or follow;
 - order its changes so that it completes the work after any prefix, because they may fill several entries.
 """
@@ -12,9 +12,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
 from swarmpy.migrations import cluster, service_defaults, stack_settings
-from swarmpy.model.objects import Node, RouteHealth, Task
 from swarmpy.plan.levels import gate_is_open
-from swarmpy.state.changes import Batch, Change, Put
+from swarmpy.state.changes import Batch, Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState, apply
 
 type Conversion = Callable[[ClusterState], Iterable[Change]]
@@ -30,6 +29,8 @@ CONVERSIONS: tuple[Conversion, ...] = (
     stack_settings.of_releases,
 )
 """Each sees the result of those before it."""
+INPUTS = frozenset({"cluster", "service", "checkpoint", "release", "release-spec", "follow", "stack-setting"})
+"""Most entries change only other kinds, such as tasks, and then cost no conversion."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,24 +67,18 @@ def advance(before: Converted, batch: Batch, index: int) -> tuple[Converted, boo
     stored, accepted = apply(before.stored, batch, index)
     if not accepted:
         return before, False
-    if gate_is_open(stored) or not all(_is_status(before, change) for change in batch.changes):
+    if gate_is_open(stored) or any(change.key[0] in INPUTS for change in batch.changes):
         return convert(stored, before.state), True
     if not before.changes:
         return Converted(stored, stored), True
-    written = (stored.object(*change.key) for change in batch.changes)
-    state = before.state.with_unstamped(Put(item) for item in written if item is not None)
+    state = before.state.with_unstamped(_as_stored(change, stored) for change in batch.changes)
     state = replace(state, version=stored.version, at=stored.at, requests=stored.requests)
     return Converted(stored, state, before.changes), True
 
 
-def _is_status(before: Converted, change: Change) -> bool:
-    """Return whether the change is one of the frequent ones that no conversion depends on."""
-    if not isinstance(change, Put):
-        return False
-    if isinstance(change.item, Task):
-        old = before.stored.tasks.get(change.item.id)
-        return old is not None and old is before.state.tasks.get(old.id)
-    return isinstance(change.item, Node | RouteHealth)
+def _as_stored(change: Change, stored: ClusterState) -> Change:
+    item = stored.object(*change.key)
+    return Delete(*change.key) if item is None else Put(item)
 
 
 def _shared(change: Change, earlier: ClusterState | None) -> Change:

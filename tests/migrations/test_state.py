@@ -10,9 +10,10 @@ from swarmpy.manager.writer import Writer
 from swarmpy.migrations import state as migrations
 from swarmpy.migrations.state import convert
 from swarmpy.model import codec
+from swarmpy.model.kinds import REGISTRY
 from swarmpy.plan import levels
 from swarmpy.state import serialization
-from swarmpy.state.changes import Batch, Put
+from swarmpy.state.changes import Batch, Delete, Put
 from swarmpy.state.cluster_state import apply
 from swarmpy.streams import backup_file
 from tests.features.rules import RULES
@@ -71,15 +72,32 @@ def test_entries_in_the_old_format_are_converted_and_the_replicas_stay_equal():
     assert store.save()() == serialization.save(older)
 
 
-def test_an_unrelated_entry_replaces_no_converted_object():
+def test_an_entry_replaces_no_converted_object_that_it_leaves_unchanged():
     store, older = loaded("0.8.0"), stored_state("0.8.0")
     before, keys = store.state, [change.key for change in store.conversions]
-    replicate(store, older, next(iter(older.secrets)))
+    replicate(store, older, older.service_named("web"))
     assert keys
     assert all(store.state.object(*key) is before.object(*key) for key in keys)
 
 
-def test_status_updates_and_a_current_cluster_run_no_conversion(monkeypatch):
+@pytest.mark.parametrize("version", VERSIONS)
+def test_the_conversions_need_only_their_inputs(version):
+    stored = stored_state(version)
+    others = [kind for kind in REGISTRY.values() if kind.name not in migrations.INPUTS]
+    bare = stored.with_unstamped(Delete(kind.name, one.id) for kind in others for one in stored.table(kind))
+    assert convert(bare).changes == convert(stored).changes
+    assert {change.key[0] for change in convert(stored).changes} <= migrations.INPUTS
+
+
+def test_a_task_of_the_last_old_entry_counts_as_older_than_the_defaults():
+    store, older = loaded("0.4.0"), stored_state("0.4.0")
+    older = replicate(store, older, *older.nodes)
+    older = replicate(store, older, replace(next(iter(older.tasks)), id="new", created_at=0))
+    assert store.state.tasks == older.tasks
+    assert older.with_changes(store.conversions).cluster.upgraded_at > older.tasks["new"].created_at
+
+
+def test_changes_of_tasks_and_nodes_and_a_current_cluster_run_no_conversion(monkeypatch):
     store, older = loaded("0.8.0"), stored_state("0.8.0")
     runs = []
     monkeypatch.setattr(migrations, "CONVERSIONS", (lambda state: runs.append(state) or (),))
