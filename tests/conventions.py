@@ -26,6 +26,10 @@ SUPPRESSION = re.compile(r"#\s*(?:noqa|type:\s*ignore|nosec|pragma)[^#]*")
 SUPPRESSION_WITH_REASON = re.compile(
     r"#\s*(?:noqa(?::\s*[A-Z]+[0-9]+(?:,\s*[A-Z]+[0-9]+)*)?|type:\s*ignore(?:\[[\w,\s-]+\])?)\s+\S"
 )
+RELEASE = re.compile(
+    r"(?<![\w.])0\.[1-9]\d*\.0(?!\.?\d)|\b(?:swarmpy|[Vv]ersion|[Rr]elease) 0\.[1-9]\d*(?!\.?\d)"
+)
+MAY_NAME_RELEASES = ("migrations/", "plan/levels.py", "host/versions.py", "__init__.py")
 
 
 def sources(*folders: str) -> list[Path]:
@@ -128,6 +132,20 @@ def imports_between_tests(path: Path, text: str) -> Iterator[str]:
         yield f"{_where(path, line)} imports {name}: move what they share to a module named for it"
 
 
+def named_releases(text: str) -> Iterator[int]:
+    """Yield the number of each line that names a release of swarmpy."""
+    for number, line in enumerate(text.splitlines(), 1):
+        if "0." in line and RELEASE.search(line):
+            yield number
+
+
+def release_names(path: Path, text: str) -> Iterator[str]:
+    """Report modules that name a release, which is a sign that they know an old format."""
+    if not path.relative_to(ROOT / "swarmpy").as_posix().startswith(MAY_NAME_RELEASES):
+        for line in named_releases(text):
+            yield f"{_where(path, line)} names a release: convert its data in swarmpy/migrations"
+
+
 RULES = {
     "swarmpy": (
         function_lengths,
@@ -137,6 +155,7 @@ RULES = {
         references,
         dense_expressions,
         child_priorities,
+        release_names,
     ),
     "tests": (imports_between_tests,),
 }

@@ -46,6 +46,12 @@ def test_a_dense_expression_is_reported(source: str) -> None:
     assert len(list(plain_statements.violations(source))) == 1
 
 
+def test_a_release_is_told_from_other_numbers() -> None:
+    releases = ["# as in 0.8.0.", "0.10.0's nodes", "Version 0.1 stored it"]
+    others = ["10.0.1.0/24", "0.1.0.0", "sleep(0.5)", "version 0.3.17", "keepalived 2.3.0"]
+    assert list(conventions.named_releases("\n".join(releases + others))) == [1, 2, 3]
+
+
 @pytest.mark.parametrize(
     "source",
     [

@@ -84,7 +84,7 @@ def is_stored(image: Image, stored: Set[str]) -> bool:
 
 
 def is_only_in_classic_cache(state: ClusterState, job: Job) -> bool:
-    """Return whether a commit built the current image before inputs were recorded, as with 0.4.0.
+    """Return whether a commit built the current image from inputs that are unknown.
 
     Only the cache of the classic builder can then give the same image again.
     """
