@@ -12,7 +12,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.volumes import BORROWED_LABEL, DISPOSABLE_LABEL, IMAGE_PATH_LABEL
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import NodeDescription, Service, Task, Volume, VolumeUser
-from swarmpy.model.specs import ContainerSpec, Mount, template_view
+from swarmpy.model.specs import ContainerSpec, Mount, service_view, template_view
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_container
 from swarmpy.state.cluster_state import ClusterState
@@ -107,29 +107,34 @@ def task_mounts(
     if not mounts or "{{" not in task.template:
         return mounts
     service = service or state.services.get(task.source_id)
-    first, second = (_expand(state, service, task, node_id, letter * ID_LENGTH) for letter in "ab")
-    return tuple(one for one, other in zip(first, second, strict=False) if one.source == other.source)
-
-
-def _expand(
-    state: ClusterState, service: Service | None, task: Task, node_id: str, task_id: str
-) -> tuple[Mount, ...]:
     node = state.nodes.get(node_id)
     about = node.description if node else NodeDescription(hostname=node_name(state, node_id))
-    slot = str(task.slot or node_id)
-    context = TemplateContext(
-        task.service_id,
-        task.service_name,
-        task_id,
-        f"{task.service_name}.{slot}.{task_id}",
-        slot,
+    return _expanded_mounts(
+        task.template,
+        (task.service_id, task.service_name),
+        service.spec if service else "{}",
+        str(task.slot or node_id),
         NodeContext(node_id, about.hostname, about.os or "linux", about.architecture),
-        service.view.labels if service else {},
     )
+
+
+@lru_cache(maxsize=20_000)
+def _expanded_mounts(
+    template: str, service: tuple[str, str], spec: str, slot: str, node: NodeContext
+) -> tuple[Mount, ...]:
+    """Return the mounts whose names are the same for every task of the slot. `service` is (ID, name)."""
+    service_id, name = service
+    labels = service_view(spec).labels
+    contexts = (
+        TemplateContext(service_id, name, task_id, f"{name}.{slot}.{task_id}", slot, node, labels)
+        for task_id in ("a" * ID_LENGTH, "b" * ID_LENGTH)
+    )
+    container = ContainerSpec(mounts=volume_mounts(template))
     try:
-        return expand_container(ContainerSpec(mounts=volume_mounts(task.template)), context).mounts
+        first, second = (expand_container(container, context).mounts for context in contexts)
     except TemplateError:
         return ()  # the task fails without creating a container
+    return tuple(one for one, other in zip(first, second, strict=True) if one.source == other.source)
 
 
 def user_of(task: Task) -> VolumeUser:

@@ -14,9 +14,8 @@ def differences(old: Any, new: Any, path: str = "") -> Iterator[Difference]:
     if old == new:
         return
     if isinstance(old, msgspec.Struct) and type(old) is type(new):
-        for field in msgspec.structs.fields(old):
-            inner = f"{path}.{field.encode_name}".lstrip(".")
-            yield from differences(getattr(old, field.name), getattr(new, field.name), inner)
+        for name, encoded in zip(old.__struct_fields__, old.__struct_encode_fields__, strict=True):
+            yield from differences(getattr(old, name), getattr(new, name), f"{path}.{encoded}".lstrip("."))
     elif isinstance(old, dict) and isinstance(new, dict):
         for key in sorted(old.keys() | new.keys()):
             yield from differences(old.get(key), new.get(key), f"{path}[{key}]")
