@@ -4,7 +4,7 @@ import time
 import tracemalloc
 from typing import Any
 
-from hypothesis import HealthCheck, Phase, given, seed, settings, strategies
+from hypothesis import HealthCheck, Phase, given, seed, settings
 
 from tests.fuzz.targets import Target
 
@@ -22,12 +22,15 @@ def run_target(target: Target, examples: int, number: int | None = None) -> None
     """
 
     def once(value: Any) -> None:
-        tracemalloc.reset_peak()
-        held, started = tracemalloc.get_traced_memory()[0], time.thread_time()
-        target.check(value)
-        took = time.thread_time() - started
+        tracemalloc.start()  # only now, because it slows Hypothesis down severalfold
+        try:
+            started = time.thread_time()
+            target.check(value)
+            took = time.thread_time() - started
+            used = tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
         assert took < MAX_CPU_SECONDS, f"one input took {took:.1f} s of CPU time"
-        used = tracemalloc.get_traced_memory()[1] - held
         assert used < MAX_MEMORY_BYTES, f"one input took {used / 2**20:.0f} MiB"
 
     run = settings(
@@ -41,9 +44,4 @@ def run_target(target: Target, examples: int, number: int | None = None) -> None
     )(given(target.strategy)(once))
     if number is not None:
         run = seed(number)(run)
-    strategies.text().validate()  # builds Unicode tables on first use, which takes 40 s while traced
-    tracemalloc.start()
-    try:
-        run()
-    finally:
-        tracemalloc.stop()
+    run()

@@ -64,6 +64,10 @@ class ClusterHarness:
     def view(self, name: str) -> NodeView:
         return self.node(name).view()
 
+    def follower_or_leader(self) -> str:
+        """Return the name of a manager that does not lead, if there is one."""
+        return min(self.stage.with_role("manager"), key=SimMachine.is_leader).name
+
     def control(self, name: str) -> ControlPlane:
         control = self.node(name).control
         assert control is not None

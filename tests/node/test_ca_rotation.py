@@ -6,6 +6,7 @@ The simulated transport refuses peers of an untrusted root, so a stranded node w
 import asyncio
 import logging
 import random
+from itertools import product
 
 import pytest
 
@@ -24,6 +25,7 @@ from swarmpy.sim.fakes.disk import SimDisk
 from swarmpy.sim.faults.base import take_down
 from swarmpy.state.cluster_state import ClusterState
 from tests.node.cluster_harness import ClusterHarness
+from tests.sim.selection import sample, sweep
 
 pytestmark = pytest.mark.slow
 
@@ -106,8 +108,15 @@ def test_rotation_disturbs_nothing(caplog: pytest.LogCaptureFixture) -> None:
     context.run(scenario)
 
 
-@pytest.mark.parametrize("phase", ca_rotation.PHASES)
-@pytest.mark.parametrize("victim", ["w1", "leader", "all"])
+@pytest.mark.parametrize(
+    ("victim", "phase"),
+    sample(
+        product(["w1", "leader", "all"], ca_rotation.PHASES),
+        ("w1", "issue"),
+        ("leader", "trust"),
+        ("all", "retire"),
+    ),
+)
 def test_nodes_that_go_offline_in_any_phase_come_back(phase: str, victim: str) -> None:
     context = Harness()
 
@@ -133,7 +142,7 @@ def test_nodes_that_go_offline_in_any_phase_come_back(phase: str, victim: str) -
     context.run(scenario)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sweep(range(4)))
 def test_rotation_survives_random_crashes(seed: int) -> None:
     context, rng = Harness(seed), random.Random(seed)
 

@@ -17,7 +17,7 @@ from tests.node.volume_harness import MIB, NAMES, Database
 
 
 def test_move_takes_all_volumes_of_the_task_and_overwrites_only_on_request() -> None:
-    db = Database()
+    db = Database(managers=3)
 
     async def scenario() -> None:
         await db.deploy()
@@ -46,7 +46,7 @@ def test_move_takes_all_volumes_of_the_task_and_overwrites_only_on_request() -> 
 )
 @pytest.mark.parametrize("victim", ["server", "leader", "source", "target", "quorum"])
 def test_failure_during_a_move_loses_nothing(victim: str, step: str) -> None:
-    db = Database()
+    db = Database(managers=3)
 
     async def scenario() -> None:
         await db.deploy()
@@ -76,7 +76,7 @@ def test_failure_during_a_move_loses_nothing(victim: str, step: str) -> None:
 
 def test_leader_that_was_cut_off_leaves_the_move_to_the_next() -> None:
     """Its streams survive, while the others elect a leader who starts the move again."""
-    db = Database(size=20 * MIB)
+    db = Database(size=20 * MIB, managers=3)
 
     async def scenario() -> None:
         await db.deploy()
@@ -308,7 +308,7 @@ def test_listing_of_a_node_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_streams_report_nodes_that_cannot_serve_them() -> None:
-    db = Database()
+    db = Database(managers=3)
 
     async def ask() -> None:
         control, node = db.control(db.server), db.nodes[db.source]
@@ -328,7 +328,7 @@ def test_streams_report_nodes_that_cannot_serve_them() -> None:
 
 
 def test_worker_can_neither_request_a_stream_nor_attach_to_another_nodes() -> None:
-    db = Database()
+    db = Database(managers=3)
 
     async def as_other_worker(stream: str) -> None:
         transport = db.box(db.source).program_state["wires"][-1]

@@ -24,8 +24,8 @@ MIB = 1 << 20
 class Database(ClusterHarness):
     """A cluster with a one-replica service on a worker, which appends to its two volumes at every start."""
 
-    def __init__(self, size: int = 2 * MIB) -> None:
-        super().__init__(managers=3, workers=2)
+    def __init__(self, size: int = 2 * MIB, managers: int = 1) -> None:
+        super().__init__(managers, workers=2)
         self.latest = {name: name.encode().ljust(size, b".") for name in NAMES}
         self.starts: list[str] = []
         self.stale_starts: list[str] = []
@@ -48,8 +48,8 @@ class Database(ClusterHarness):
         await asyncio.sleep(2)
         self.source = self.starts[0]
         self.target = "w2" if self.source == "w1" else "w1"
-        self.leader = next(name for name in ("m1", "m2", "m3") if self.box(name).is_leader())
-        self.server = "m2" if self.leader == "m1" else "m1"
+        self.leader = next(box.name for box in self.stage.running if box.is_leader())
+        self.server = self.follower_or_leader()
         state = await self.on("m1", self.control("m1").read_state)
         self.nodes: dict[str, Node] = {
             name: state.nodes[self.view(name).node_id] for name in self.stage.machines
@@ -64,7 +64,7 @@ class Database(ClusterHarness):
         self.starts.append(node)
 
     def operate(self, work: Callable[[Any], Awaitable[Any]], kind=VolumeOperations) -> asyncio.Future[Any]:
-        """Start an operation on a follower."""
+        """Start an operation on a follower, if there is one."""
 
         async def emit(event: dict[str, Any]) -> None:
             self.events.append(event)

@@ -7,7 +7,8 @@ import pytest
 from swarmpy.sim.mutants.base import Bug
 from swarmpy.sim.mutants.cluster import ALL_BUGS as BUGS
 from swarmpy.sim.runs import run_seed
-from tests.sim.command import BROKEN, CAMPAIGN, simulate, span
+from tests.sim.command import BROKEN, simulate
+from tests.sim.selection import CAMPAIGN, span
 
 SAMPLE = ("no-fsync", "stale-read", "no-drain", "updates-at-once")
 """What `make test` plants: one bug each in storage, consensus, networking and updates."""

@@ -4,7 +4,7 @@ import pytest
 
 from swarmpy.features.addresses.plan import dns_sets
 from swarmpy.sim.runs import run_seed
-from tests.sim.command import sweep
+from tests.sim.selection import sweep
 
 pytestmark = pytest.mark.slow
 

@@ -24,12 +24,11 @@ from tests.node.cluster_harness import ClusterHarness
 
 HOMES = {"data": "w1", "files": "w2"}
 SERVICES = {"shop_db": "data", "shop_web": "files", "shop_front": ""}
-MANAGERS = ("m1", "m2", "m3")
 
 
 class Shop(ClusterHarness):
-    def __init__(self, monkeypatch):
-        super().__init__(managers=3, workers=2)
+    def __init__(self, monkeypatch, managers=1):
+        super().__init__(managers, workers=2)
         self.monkeypatch = monkeypatch
         self.stage.restic.restore = self._restore
         self.written = dict.fromkeys(HOMES, b"")
@@ -50,8 +49,8 @@ class Shop(ClusterHarness):
         for box in self.stage.machines.values():
             for key, one in box.dockerd.containers.items():
                 is_running = one.state == "running" and key not in frozen_containers(box.program_state)
-                if is_running and "shop_" in str(one.config):
-                    yield box, one, b"2" if "web:2" in str(one.config) else b"1"
+                if is_running and "shop_" in one.name:
+                    yield box, one, b"2" if one.image.startswith("web:2") else b"1"
 
     async def _write(self):
         while True:
@@ -66,7 +65,7 @@ class Shop(ClusterHarness):
 
     @property
     def leader(self):
-        return next(name for name in MANAGERS if self.box(name).is_leader())
+        return next(box.name for box in self.stage.running if box.is_leader())
 
     async def call(self, work):
         box = self.box(self.server)
@@ -143,7 +142,7 @@ class Shop(ClusterHarness):
 
     def after_two_releases(self, scenario):
         async def main():
-            self.server = next(name for name in MANAGERS if name != self.leader)
+            self.server = self.follower_or_leader()
             writing = asyncio.create_task(self._write())
             await self.deploy(1)
             self.early = self.content()

@@ -1,11 +1,13 @@
 """No way back starts a version that waited for a failed job. The real CLI, on whole nodes in virtual time."""
 
 import re
+from itertools import product
 
 import pytest
 
 from swarmpy.plan.releases import history
 from tests.features.clones.scripted import run, shop
+from tests.sim.selection import sample
 
 AFTER_JOB = {"migrate": {"condition": "service_completed_successfully"}}
 
@@ -33,8 +35,10 @@ async def there_and_back(cluster):
     return output
 
 
-@pytest.mark.parametrize("restart", ["no", "on-failure"])
-@pytest.mark.parametrize("has_later_release", [False, True])
+@pytest.mark.parametrize(
+    ("restart", "has_later_release"),
+    sample(product(["no", "on-failure"], [False, True]), ("no", False), ("on-failure", True)),
+)
 def test_the_return_to_the_present_brings_back_what_was_running(restart, has_later_release):
     async def script(cluster):
         await fail_a_migration(cluster, restart)
@@ -59,7 +63,12 @@ def test_a_service_that_never_started_does_not_start_on_the_way_back():
     run(script)
 
 
-@pytest.mark.parametrize("flags", ["", "--data", "--data --run-jobs -d", "--run-jobs -d"])
+@pytest.mark.parametrize(
+    "flags",
+    sample(
+        ["", "--data", "--data --run-jobs -d", "--run-jobs -d"], "", "--data --run-jobs -d", "--run-jobs -d"
+    ),
+)
 def test_a_rollback_to_the_failed_release_does_not_start_what_it_held(flags):
     async def script(cluster):
         await fail_a_migration(cluster)

@@ -3,6 +3,7 @@
 import asyncio
 import re
 from functools import partial
+from itertools import product
 
 import pytest
 
@@ -38,6 +39,7 @@ from swarmpy.state.changes import Delete
 from swarmpy.streams.kept_data import Kept
 from tests.features.data_rollback.shop import HOMES, SERVICES, Shop, slow_commits
 from tests.features.rules import RULES
+from tests.sim.selection import sample
 
 
 @pytest.fixture
@@ -73,7 +75,7 @@ def test_code_and_data_go_back_together_and_forward_again_with_every_write(shop)
     shop.after_two_releases(scenario)
 
 
-@pytest.mark.parametrize("to", [None, 3])
+@pytest.mark.parametrize("to", sample([None, 3], None))
 def test_a_service_that_failed_in_the_release_before_the_migration_gets_its_last_good_version(shop, to):
     async def scenario():
         shop.is_watching = False
@@ -119,9 +121,15 @@ MOMENTS = {
 }
 
 
-@pytest.mark.parametrize("moment", MOMENTS)
-@pytest.mark.parametrize("victim", ["leader", "w1", "w2"])
-def test_a_kill_at_any_step_leaves_all_or_nothing(shop, monkeypatch, victim, moment):
+@pytest.mark.parametrize(
+    ("victim", "moment"),
+    sample(
+        product(["leader", "w1", "w2"], MOMENTS), ("leader", "half"), ("w1", "stopped"), ("w2", "replacing")
+    ),
+)
+def test_a_kill_at_any_step_leaves_all_or_nothing(monkeypatch, victim, moment):
+    shop = Shop(monkeypatch, managers=3 if victim == "leader" else 1)
+
     async def scenario():
         slow_commits(monkeypatch)
         await shop.roll_back()
@@ -139,7 +147,7 @@ def test_a_kill_at_any_step_leaves_all_or_nothing(shop, monkeypatch, victim, mom
     shop.after_two_releases(scenario)
 
 
-@pytest.mark.parametrize("broken", HOMES)
+@pytest.mark.parametrize("broken", sample(HOMES, "files"))
 def test_a_volume_that_cannot_be_replaced_leaves_the_data_as_it_was(shop, monkeypatch, broken):
     async def scenario():
         slow_commits(monkeypatch, lambda name: name == broken)
@@ -308,8 +316,10 @@ def test_nothing_changes_unless_the_present_data_is_kept(shop, monkeypatch):
     shop.after_two_releases(scenario)
 
 
-@pytest.mark.parametrize("victim", ["", "leader", "w1"])
-def test_a_rollback_uses_the_local_copies_while_the_repository_is_down(shop, monkeypatch, victim):
+@pytest.mark.parametrize("victim", sample(["", "leader", "w1"], "w1"))
+def test_a_rollback_uses_the_local_copies_while_the_repository_is_down(monkeypatch, victim):
+    shop = Shop(monkeypatch, managers=3 if victim == "leader" else 1)
+
     async def refuse(*_, **__):
         raise ResticError("connection refused")
 

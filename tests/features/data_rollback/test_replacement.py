@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from itertools import product
 
 import pytest
 
@@ -11,6 +12,7 @@ from swarmpy.model.streams.volumes import ImportParams
 from swarmpy.plan.volumes.restores import is_restoring
 from swarmpy.sim.fakes.volumes import _Staging
 from tests.features.data_rollback.shop import Shop, slow_commits
+from tests.sim.selection import sample
 
 PRINTED = re.compile(r"swarmpy snapshot restore --overwrite --at (\w{12}) --from w1 data")
 MARK = b"<after the snapshot>"
@@ -52,16 +54,18 @@ async def interrupt(shop, fault):
         heal()
 
 
-QUICK = {("kill leader", "replaced"), ("cut w1", "replaced")}
-CASES = [
-    pytest.param(fault, moment, marks=() if (fault, moment) in QUICK else pytest.mark.full)
-    for fault in ("kill leader", "kill w1", "cut leader", "cut w1", "cut server")
-    for moment in ("reading", "stopped", "committing", "replaced")
-]
+FAULTS = ("kill leader", "kill w1", "cut leader", "cut w1", "cut server")
+MOMENTS = ("reading", "stopped", "committing", "replaced")
 
 
-@pytest.mark.parametrize(("fault", "moment"), CASES)
-def test_an_interrupted_restore_says_whether_the_data_changed_and_prints_one_way_back(shop, fault, moment):
+@pytest.mark.parametrize(
+    ("fault", "moment"), sample(product(FAULTS, MOMENTS), ("kill leader", "replaced"), ("cut w1", "replaced"))
+)
+def test_an_interrupted_restore_says_whether_the_data_changed_and_prints_one_way_back(
+    monkeypatch, fault, moment
+):
+    shop = Shop(monkeypatch, managers=1 if fault.endswith("w1") else 3)
+
     async def scenario():
         shop.is_watching = False
         snapshot = await shop.snapshot()

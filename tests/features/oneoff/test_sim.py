@@ -20,6 +20,7 @@ from swarmpy.sim.checkers.volumes import VolumeChecker
 from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
 from swarmpy.streams.calls import call_node, open_call
 from tests.sim.scenarios.database import DB
+from tests.sim.selection import sweep
 
 FAULTS = ("leader", "daemon", "power", "blackout", "lost-start", "none")
 
@@ -110,7 +111,7 @@ class Scenario(LeaderFaultScenario):
             yield "the service does not run"
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sweep(range(3)))
 def test_it_runs_once_and_alone_and_is_removed(seed):
     scenario = Scenario(seed)
     assert scenario.run().violation is None

@@ -7,7 +7,7 @@ from swarmpy.sim.mutants.base import planted
 from swarmpy.sim.runs import run_seed
 from swarmpy.sim.workloads import replica_drills as drills
 from tests.features.replication.harness import outcome_of
-from tests.sim.command import sweep
+from tests.sim.selection import sweep
 
 
 def outcome(drill, seed=1):

@@ -60,7 +60,7 @@ class Shop(ClusterHarness):
             for key, container in box.dockerd.containers.items():
                 if container.state == "running" and key not in frozen_containers(box.program_state):
                     for name in container.written_volumes:
-                        box.volumes.content[name] += b"2" if "web:2" in str(container.config) else b"1"
+                        box.volumes.content[name] += b"2" if container.image.startswith("web:2") else b"1"
 
     async def deploy(self):
         self._writing = asyncio.create_task(self._write())

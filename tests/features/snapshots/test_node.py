@@ -97,7 +97,7 @@ class Node:
 class Cluster(Database):
     """The database, with a repository in memory."""
 
-    def __init__(self, monkeypatch):
+    def __init__(self, monkeypatch, managers):
         self.stored, self.files, self.live, self.freezes = {}, {}, {}, []
         self.reachable, self._numbers = True, count()
         self.gateway = SimGateway(self.stored)
@@ -119,7 +119,7 @@ class Cluster(Database):
         monkeypatch.setattr(capture, "save_cluster", self.save_cluster)
         for name, get in (("restic", lambda _: self), ("live_volumes", live_volumes)):
             monkeypatch.setattr(SimDependencies, name, property(get, lambda *_: None), raising=False)
-        super().__init__(size=10)
+        super().__init__(size=10, managers=managers)
 
     def in_cluster(self, _control):
         return self
@@ -214,13 +214,17 @@ class Cluster(Database):
 
 
 @pytest.fixture
-def db(monkeypatch):
-    return Cluster(monkeypatch)
+def db(monkeypatch, request):
+    return Cluster(monkeypatch, managers=getattr(request, "param", 1))
+
+
+three_managers = pytest.mark.parametrize("db", [3], indirect=True)
 
 
 @pytest.mark.parametrize(
     "step", ["frozen", *(pytest.param(step, marks=pytest.mark.full) for step in ("ready", "freeze", "thaw"))]
 )
+@three_managers
 def test_a_new_leader_finishes_the_snapshot(db, step):
     async def scenario():
         await db.deploy()
@@ -346,6 +350,7 @@ def test_a_service_is_frozen_on_all_its_nodes_at_once_and_a_moved_volume_is_stor
 
 
 @pytest.mark.slow
+@three_managers
 def test_the_schedule_runs_once_a_period_across_leaders(db):
     async def scenario():
         await db.deploy()

@@ -20,8 +20,8 @@ from tests.node.volume_harness import NAMES, Database
 class Backups(Database):
     """The database, with a stand-in for restic that takes five seconds to restore a volume."""
 
-    def __init__(self, monkeypatch):
-        super().__init__(size=10)
+    def __init__(self, monkeypatch, managers):
+        super().__init__(size=10, managers=managers)
         self.saved, self.broken = {}, False
         self.gateway = SimGateway({})
         monkeypatch.setattr(
@@ -73,11 +73,12 @@ class Backups(Database):
 
 
 @pytest.fixture
-def db(monkeypatch):
-    return Backups(monkeypatch)
+def db(monkeypatch, request):
+    return Backups(monkeypatch, managers=getattr(request, "param", 1))
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("db", [3], indirect=True)
 @pytest.mark.parametrize("step", ["ready", "staged", "commit", "end"])
 @pytest.mark.parametrize("victim", ["server", "leader", "target"])
 def test_failure_during_the_restore_of_a_lost_node_starts_no_task_without_its_data(db, victim, step):

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable
+from itertools import product
 
 import msgspec
 import pytest
@@ -14,6 +15,7 @@ from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.faults.base import take_down
 from swarmpy.sim.scenarios.cluster import ClusterScenario
 from tests.sim.scenarios.scripted import ensure_role, is_worker, raft_addresses, roles, run_scenario, until
+from tests.sim.selection import sample
 
 pytestmark = pytest.mark.slow
 
@@ -102,9 +104,14 @@ def unplug(cluster: ClusterScenario, names: Iterable[str]) -> Callable[[], None]
     return plug
 
 
-@pytest.mark.parametrize("seconds", [3, 40])
-@pytest.mark.parametrize("names", [["m1", "m2", "m3"], ["m2"]])
-@pytest.mark.parametrize("boots", [True, False])
+@pytest.mark.parametrize(
+    ("names", "seconds", "boots"),
+    sample(
+        product([["m1", "m2", "m3"], ["m2"]], [3, 40], [True, False]),
+        (["m1", "m2", "m3"], 40, True),
+        (["m2"], 3, False),
+    ),
+)
 def test_managers_reconnect_after_network_outage(names: list[str], seconds: int, boots: bool) -> None:
     """Regression: they permanently advertised the unreachable addresses of their secondary interfaces."""
 

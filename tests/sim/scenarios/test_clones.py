@@ -12,6 +12,7 @@ from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.faults.base import take_down
 from swarmpy.sim.scenarios.cluster import ClusterScenario
 from tests.sim.scenarios.scripted import run_scenario, running_tasks, until
+from tests.sim.selection import sample
 
 COPY_HOST = "192.168.1.99"
 
@@ -37,7 +38,7 @@ def error_of(machine: SimMachine) -> str:
     return node.view().error if node else ""
 
 
-@pytest.mark.parametrize("role", ["worker", "follower", "leader"])
+@pytest.mark.parametrize("role", sample(["worker", "follower", "leader"], "worker", "leader"))
 def test_copy_is_turned_away(role: str) -> None:
     async def scene(cluster: ClusterScenario) -> None:
         before = await running_tasks(cluster, 8)

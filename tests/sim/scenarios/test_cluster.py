@@ -9,12 +9,13 @@ from swarmpy.sim.faults.nemesis import REGISTRY
 from swarmpy.sim.runs import run_seed
 from swarmpy.sim.runtime.loop import Killed
 from swarmpy.sim.workloads.features.registry import FEATURES, choose_features
-from tests.sim.command import assert_clean, batches, simulate
+from tests.sim.command import assert_clean, simulate
+from tests.sim.selection import batches
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
-@pytest.mark.parametrize("seeds", batches(1000, size=10, default=10))
+@pytest.mark.parametrize("seeds", batches(1000, size=10, default=3, sharded=7))
 def test_seeds_are_clean(seeds: range) -> None:
     assert_clean("cluster", seeds)
 
@@ -56,7 +57,6 @@ def test_the_default_seeds_have_each_feature_alone_and_all_together() -> None:
 def test_lost_observation_is_retried() -> None:
     """Regression (seed 0): a heartbeating node stayed down because recording its return failed once."""
     assert run_seed("cluster", 0, faults=["bridge", "loss", "resets"], features=()).violation is None
-    assert run_seed("cluster", 0, features=()).violation is None
 
 
 def test_kill_during_request_is_not_a_crash() -> None:

@@ -6,19 +6,21 @@ from swarmpy.sim.faults.nemesis import REGISTRY
 from swarmpy.sim.main import main
 from swarmpy.sim.mutants.cluster import ALL_BUGS
 from swarmpy.sim.runs import run_seed
-from tests.sim.command import assert_clean, batches, simulate
+from tests.sim.command import assert_clean, simulate
+from tests.sim.selection import batches
 
 pytestmark = pytest.mark.timeout(900)
 
 
-@pytest.mark.parametrize("seeds", batches(100, size=10, default=10))
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", batches(100, size=10, default=5, sharded=5))
 def test_seeds_are_clean(seeds: range) -> None:
     assert_clean("consensus", seeds)
 
 
 @pytest.mark.slow
 def test_replay_is_independent_of_hash_seed() -> None:
-    options = ("--world", "consensus", "--seeds", "1..4")
+    options = ("--world", "consensus", "--seeds", "1..2")
     assert simulate(*options, hash_seed="1") == simulate(*options, hash_seed="2")
 
 

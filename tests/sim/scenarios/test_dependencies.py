@@ -10,6 +10,7 @@ from swarmpy.model.labels import dependencies
 from swarmpy.sim.fakes.containers import Behaviour
 from swarmpy.sim.workloads.clients import service_spec
 from tests.node.cluster_harness import ClusterHarness
+from tests.sim.selection import sweep
 
 
 def spec(name, version):
@@ -23,7 +24,7 @@ def spec(name, version):
     return json.dumps(raw)
 
 
-@pytest.mark.parametrize("seed", [0, 1])
+@pytest.mark.parametrize("seed", sweep(range(2)))
 def test_hold_survives_failover_and_repairs_use_the_old_version(seed):
     context = ClusterHarness(managers=3, workers=2, seed=seed)
     for image, seconds in (("job:1", 10.0), ("job:2", 90.0)):

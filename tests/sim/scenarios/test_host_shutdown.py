@@ -15,6 +15,7 @@ from swarmpy.sim.fakes.containers import Behaviour, Container
 from swarmpy.sim.faults.base import take_down
 from swarmpy.state.cluster_state import ClusterState
 from tests.node.cluster_harness import ClusterHarness
+from tests.sim.selection import sample, sweep
 
 STOP_TIME, GRACE = 75.0, 90
 """Longer than the 60 s that a replacement waits by default."""
@@ -112,7 +113,7 @@ def _backends(kernel) -> str:
     return repr([port.backends for port in mesh.table.ports]) if mesh else ""
 
 
-@pytest.mark.parametrize("role", ["worker", "follower", "leader"])
+@pytest.mark.parametrize("role", sample(["worker", "follower", "leader"], "leader"))
 def test_tasks_leave_the_load_balancers_and_stop_before_their_replacements_start(role: str) -> None:
     hosts = Hosts(3, 1)
 
@@ -184,7 +185,7 @@ def test_reboots_of_a_single_node_use_no_restart_attempts(mode: dict | None) -> 
     hosts.run(scenario)
 
 
-@pytest.mark.parametrize("seed", [0, 2])
+@pytest.mark.parametrize("seed", sweep([2, 0]))
 def test_all_nodes_at_once(seed: int) -> None:
     hosts = Hosts(3, 2, seed=seed)
 

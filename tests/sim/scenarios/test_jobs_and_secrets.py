@@ -8,6 +8,7 @@ from swarmpy.model.commands import CreateFile, CreateService
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.sim.fakes.containers import Behaviour
 from tests.node.cluster_harness import ClusterHarness
+from tests.sim.selection import sweep
 
 REFERENCE = {"SecretID": "key", "SecretName": "key", "File": {"Name": "key"}}
 JOB = {
@@ -20,7 +21,7 @@ JOB = {
 }
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sweep(range(3)))
 def test_each_task_runs_once_and_only_its_node_gets_the_secret(seed):
     context = ClusterHarness(managers=3, workers=2, seed=seed)
     context.box("w1").dockerd.behaviours["job:1"] = Behaviour(runs_for=(1.0, 3.0))

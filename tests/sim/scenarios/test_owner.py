@@ -5,12 +5,13 @@ import pytest
 from swarmpy.sim.mutants.base import planted
 from swarmpy.sim.mutants.cluster import ALL_BUGS
 from swarmpy.sim.runs import first_violation
-from tests.sim.command import assert_clean, batches, simulate
+from tests.sim.command import assert_clean, simulate
+from tests.sim.selection import batches
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seeds", batches(60, size=5, default=5))
+@pytest.mark.parametrize("seeds", batches(60, size=5, default=1, sharded=2))
 def test_seeds(seeds):
     assert_clean("owner", seeds)
 

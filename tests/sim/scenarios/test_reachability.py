@@ -19,6 +19,7 @@ from tests.sim.scenarios.scripted import (
     running_tasks,
     until,
 )
+from tests.sim.selection import sample
 
 pytestmark = pytest.mark.slow
 
@@ -103,7 +104,7 @@ def block_inbound(patches: pytest.MonkeyPatch, boxes: Collection[SimMachine]) ->
     patches.setattr(SimTransport, "_find_server", closed)
 
 
-@pytest.mark.parametrize("others", [0, 1])
+@pytest.mark.parametrize("others", sample([0, 1], 1))
 def test_firewalled_leader_transfers_to_reachable_manager(
     monkeypatch: pytest.MonkeyPatch, others: int
 ) -> None:
@@ -125,7 +126,7 @@ def test_firewalled_leader_transfers_to_reachable_manager(
     run_scenario(scene)
 
 
-@pytest.mark.parametrize("dead", [0, 1])
+@pytest.mark.parametrize("dead", sample([0, 1], 1))
 def test_reachable_leader_keeps_leadership(monkeypatch: pytest.MonkeyPatch, dead: int) -> None:
     """Regression: it blamed itself for unreachable peers, and transferred leadership to one every minute."""
 

@@ -10,6 +10,7 @@ from swarmpy.plan.rebalance import planner
 from swarmpy.sim.fakes.containers import Behaviour
 from tests.node.cluster_harness import ClusterHarness
 from tests.plan.rebalance_harness import no_image_volumes
+from tests.sim.selection import sweep
 
 MANAGERS = ("m1", "m2", "m3")
 SPEC = {
@@ -23,7 +24,7 @@ SPEC = {
 }
 
 
-@pytest.mark.parametrize("seed", [0, 1])
+@pytest.mark.parametrize("seed", sweep(range(2)))
 def test_leader_failover_during_a_rebalance(seed):
     context = ClusterHarness(managers=3, workers=2, seed=seed)
     for name in ("w1", "w2"):

@@ -3,7 +3,7 @@
 import pytest
 
 from swarmpy.sim.runs import run_seed
-from tests.sim.command import sweep
+from tests.sim.selection import sweep
 
 pytestmark = pytest.mark.slow
 

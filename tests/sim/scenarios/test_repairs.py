@@ -5,12 +5,13 @@ import pytest
 from swarmpy.sim.mutants.cluster import ALL_BUGS
 from swarmpy.sim.runs import run_seed
 from swarmpy.sim.scenarios.repairs import VISITS
-from tests.sim.command import assert_clean, batches, simulate
+from tests.sim.command import assert_clean, simulate
+from tests.sim.selection import batches, sample
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("bug", ["recovery-stopped", "all-stopped", "guesses-outvote"])
+@pytest.mark.parametrize("bug", sample(["recovery-stopped", "all-stopped", "guesses-outvote"]))
 def test_seed_that_exposes_a_planted_bug_passes_without_it(bug: str) -> None:
     seed = ALL_BUGS[bug].first_seed
     assert run_seed("repairs", seed).violation is None, f"swarmpy sim --world repairs --seed {seed}"

@@ -15,9 +15,9 @@ from swarmpy.ports import RaftRole
 from swarmpy.sim.checkers import invariants
 from swarmpy.sim.checkers.restore import SERVICE_LABEL, RestoreChecker
 from swarmpy.sim.fakes.containers import Behaviour, Container
-from tests.sim.command import sweep
 from tests.sim.scenarios.disaster import Disaster, run
 from tests.sim.scenarios.scripted import roles, until
+from tests.sim.selection import sweep
 
 pytestmark = pytest.mark.slow
 

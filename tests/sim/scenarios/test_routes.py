@@ -13,6 +13,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.streams.access_log import AccessLogRequest, Selector
 from swarmpy.sim.workloads.clients import service_spec
 from tests.sim.scenarios.routed_cluster import MANAGERS, Routed
+from tests.sim.selection import sweep
 
 HOST = "shop.test"
 
@@ -53,7 +54,7 @@ class Site(Routed):
         return await self.on(via, collect)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sweep(range(3)))
 def test_no_request_meets_a_stopped_task_while_the_leader_dies_during_an_update(seed):
     site, failures = Site(seed), []
 

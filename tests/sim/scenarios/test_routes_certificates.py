@@ -11,9 +11,12 @@ from swarmpy.model import commands as c
 from swarmpy.model.specs import SECOND
 from swarmpy.pki import server_certs
 from tests.sim.scenarios.routed_cluster import HOST, Routed
+from tests.sim.selection import sample
 
 
-@pytest.mark.parametrize("method", ["place", "status", "answer", "finalize", "set_record"])
+@pytest.mark.parametrize(
+    "method", sample(["place", "status", "answer", "finalize", "set_record"], "place", "set_record")
+)
 def test_a_new_leader_completes_the_order(method):
     cluster = Routed()
     host = "*.example.test" if method == "set_record" else HOST

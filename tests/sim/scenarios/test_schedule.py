@@ -11,11 +11,12 @@ from swarmpy.model.labels import cron
 from swarmpy.model.specs import SECOND
 from swarmpy.sim.workloads.clients import service_spec
 from tests.node.cluster_harness import ClusterHarness
+from tests.sim.selection import sample
 
 MANAGERS = ("m1", "m2", "m3")
 
 
-@pytest.mark.parametrize("delay", [-0.5, 0, 0.005, 0.02, 0.5])
+@pytest.mark.parametrize("delay", sample([-0.5, 0, 0.005, 0.02, 0.5], 0.005))
 def test_each_time_runs_once_across_a_failover(delay):
     context = ClusterHarness(managers=3, workers=2, seed=0)
     spec = json.loads(

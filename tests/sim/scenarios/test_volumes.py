@@ -3,12 +3,12 @@
 import pytest
 
 from swarmpy.sim.runs import run_seed
-from tests.sim.command import sweep
+from tests.sim.selection import sweep
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", sweep([0, 11, *range(23, 72)], default=3))
+@pytest.mark.parametrize("seed", sweep([11, 0, *range(23, 72)], sharded=2))
 def test_seed(seed):
     outcome = run_seed("volumes", seed)
     assert outcome.violation is None, f"swarmpy sim --world volumes --seed {seed}"
