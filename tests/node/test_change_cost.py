@@ -3,12 +3,14 @@
 import pytest
 
 from tests.node.change_cost import LEADER, WORKER, update_cost
+from tests.sim.selection import sample
 
 pytestmark = pytest.mark.slow
 
 
-def test_replacing_a_routed_task_beside_many_sites():
-    few, many = (update_cost(nodes=3, replicas=1, other_sites=count) for count in (10, 160))
+@pytest.mark.parametrize("sites", sample([60, 160], 60))
+def test_replacing_a_routed_task_beside_many_sites(sites):
+    few, many = (update_cost(nodes=3, replicas=1, other_sites=count) for count in (10, sites))
     assert many.sent < 1.1 * few.sent
     assert many.send_passes < 1.2 * few.send_passes
     assert many.of(LEADER) < 1.3 * few.of(LEADER)

@@ -20,6 +20,7 @@ from swarmpy.sim.fakes.prober import Underlay
 from swarmpy.sim.workloads.clients import service_spec
 from tests.bench.accounted import loop_name
 from tests.node.cluster_harness import ClusterHarness
+from tests.sim.selection import sample
 
 LEADER, FOLLOWER, WORKER = "m1", "m2", "w1"
 ALWAYS_IN_USE = {"history"}
@@ -133,8 +134,9 @@ def uninvolved_worker(size: int) -> list[Work]:
 
 
 @pytest.mark.slow
-def test_an_uninvolved_node_does_no_more_in_a_larger_cluster() -> None:
-    for small, large in zip(uninvolved_worker(5), uninvolved_worker(20), strict=True):
+@pytest.mark.parametrize("size", sample([9, 20], 9))
+def test_an_uninvolved_node_does_no_more_in_a_larger_cluster(size: int) -> None:
+    for small, large in zip(uninvolved_worker(5), uninvolved_worker(size), strict=True):
         assert 0 < large.probes <= 1.4 * small.probes
         assert large.steps.total() <= small.steps.total(), (small.steps, large.steps)
         assert large.engine_calls <= small.engine_calls

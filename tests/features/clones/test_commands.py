@@ -19,6 +19,7 @@ from swarmpy.sim.fakes.volumes import SimVolumes
 from swarmpy.sim.workloads.owner import DEPLOYER
 from tests.features.clones.scripted import SHOP, run, shop
 from tests.features.data_rollback.shop import slow_commits
+from tests.sim.selection import sample
 
 CLONE = "stack clone -q --route staging.test,tls=off shop staging"
 
@@ -263,7 +264,7 @@ def test_a_clone_whose_reservations_do_not_fit_is_refused():
     run(script, workers=0)
 
 
-@pytest.mark.parametrize("broken", ["staging_data", "staging_uploads"])
+@pytest.mark.parametrize("broken", sample(["staging_data", "staging_uploads"], "staging_uploads"))
 def test_a_volume_that_cannot_be_written_leaves_nothing_behind(monkeypatch, broken):
     failing = {broken}
     slow_commits(monkeypatch, failing.__contains__)

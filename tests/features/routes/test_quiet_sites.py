@@ -2,12 +2,14 @@
 
 import asyncio
 import json
+from itertools import product
 
 import pytest
 
 from swarmpy.features.routes.plan.health_problems import health_problems
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.problem_types import MINUTE, Facts
+from tests.sim.selection import sample
 from tests.transcripts.terminal import run
 
 STILL_FAILS = "the site still fails: GET blog.test/ got status 500"
@@ -73,8 +75,10 @@ def test_the_probe_begins_and_ends_the_problem(tmp_path, nodes, checked):
     run(tmp_path, script, workers=len(nodes) - 1)
 
 
-@pytest.mark.parametrize("checked", [False, True])
-@pytest.mark.parametrize("case", ["one page", "never passed"])
+@pytest.mark.parametrize(
+    ("case", "checked"),
+    sample(product(["one page", "never passed"], [False, True]), ("one page", True), ("never passed", False)),
+)
 def test_failures_that_the_probe_does_not_confirm_are_no_problem(tmp_path, case, checked):
     async def script(terminal):
         await deploy(terminal, checked=checked, **({"STATUS": 500} if case == "never passed" else {}))
@@ -125,7 +129,13 @@ def test_the_same_holds_for_a_change_behind_the_route(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("change", "checked"), [("web", False), ("php", False), ("restart", False), ("web", True), ("php", True)]
+    ("change", "checked"),
+    sample(
+        [("web", False), ("php", False), ("restart", False), ("web", True), ("php", True)],
+        ("web", False),
+        ("restart", False),
+        ("php", True),
+    ),
 )
 def test_a_warning_is_a_problem_until_the_site_works(tmp_path, change, checked):
     async def script(terminal):

@@ -293,6 +293,7 @@ def test_volumes_are_stored_again_if_only_the_connection_to_the_gateway_is_lost(
         await db.configure()
         assert (await db.snapshot()).state == "complete"
 
+    db.copy_seconds = {"w1": 1, "w2": 1}  # so that the upload has begun when the connection is lost
     monkeypatch.setattr(SimGateway, "relay", lose_the_first)
     monkeypatch.setattr(db, "backup", hang_at_first)
     db.run(scenario)

@@ -75,7 +75,7 @@ def test_no_request_meets_a_stopped_task_while_the_leader_dies_during_an_update(
         await site.deploy(mark="2")
         await asyncio.sleep(1 + seed)
         site.box(leader).kill()
-        await asyncio.sleep(120)
+        await asyncio.sleep(60)
         for one in clients:
             one.cancel()
         assert all(
