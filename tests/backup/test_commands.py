@@ -39,8 +39,8 @@ async def test_backup_holds_the_state_and_is_private(
     feed(monkeypatch, PASSPHRASE.encode())
     assert await run("backup", "-q", "--passphrase-file", "-", "out") == (0, "")
     assert (sorted(files()), mode("out")) == (["key", "out"], 0o600)
-    state = backup_file.read(files()["out"], PASSPHRASE).state
-    assert (state.cluster, list(state.tasks)) == (
+    opened = backup_file.read(files()["out"], PASSPHRASE)
+    assert (opened.stored_cluster, list(opened.state.tasks)) == (
         api.control.current.cluster,
         list(api.control.current.tasks),
     )

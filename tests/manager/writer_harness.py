@@ -6,7 +6,7 @@ from swarmpy.manager.store import Store
 from swarmpy.manager.writer import Writer
 from swarmpy.model.commands import CreateService, InitCluster
 from swarmpy.model.objects import Cluster, NodeDescription
-from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.plan.levels import PREVIOUS_LEVEL
 from tests.features.rules import RULES
 from tests.manager.fakes import LocalLog
 
@@ -42,7 +42,7 @@ class WriterHarness:
         await self.writer.ready.wait()
         await self.writer.submit(
             InitCluster(
-                cluster=Cluster(id="c", feature_level=FEATURE_LEVEL),
+                cluster=Cluster(id="c", feature_level=PREVIOUS_LEVEL),
                 node_id="m1",
                 address="10.0.0.1",
                 manager_address="10.0.0.1:2377",
