@@ -4,6 +4,7 @@ import json
 import shutil
 import tempfile
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -57,6 +58,12 @@ async def rig(request: pytest.FixtureRequest) -> AsyncIterator[Rig]:
 
     The node has an image store if the test has the fixture `image_ports`.
     """
+    async with running_rig(request) as made:
+        yield made
+
+
+@asynccontextmanager
+async def running_rig(request: pytest.FixtureRequest) -> AsyncIterator[Rig]:
     # Not tmp_path: a Unix socket path is limited to 107 characters.
     directory = Path(tempfile.mkdtemp(prefix="swarmpy-api-"))
     engine = FakeEngine(directory / "engine.sock")

@@ -9,8 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
-import pytest
-from playwright.async_api import Locator, Page, async_playwright, expect
+from playwright.async_api import Browser, Locator, Page, async_playwright, expect
 
 from swarmpy.lab.processes import timeout_scale
 
@@ -58,33 +57,46 @@ async def dashboard_process(host: str, *flags: str) -> AsyncIterator[str]:
 
 
 @asynccontextmanager
-async def browser_page(
-    *, origin: str = "http://127.0.0.1:", program: str | None = None, **options: Any
-) -> AsyncIterator[Page]:
-    """Yield a blank page. Script errors, CSP violations and requests to other origins fail the test."""
-    faults: list[str] = []
-    timeout = 45_000 * timeout_scale()
-    expect.set_options(timeout=timeout)
+async def launched(program: str | None = None) -> AsyncIterator[Browser]:
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(
             executable_path=program or shutil.which("chromium"), args=CHROMIUM_FLAGS
         )
-        context = await browser.new_context(**{"viewport": {"width": 1360, "height": 860}, **options})
-        context.set_default_timeout(timeout)
-        context.on("weberror", lambda error: faults.append(str(error.error.stack)))
-        context.on(
-            "console", lambda line: "Content Security Policy" in line.text and faults.append(line.text)
-        )
-        context.on(
-            "request",
-            lambda sent: sent.url.removeprefix("blob:").startswith(origin) or faults.append(sent.url),
-        )
-        try:
-            yield await context.new_page()
-        finally:
-            print(*faults, sep="\n", file=sys.stderr)
-            await browser.close()
+        async with browser:
+            yield browser
+
+
+@asynccontextmanager
+async def new_page(
+    browser: Browser, *, origin: str = "http://127.0.0.1:", **options: Any
+) -> AsyncIterator[Page]:
+    """Yield a blank page that shares no storage with another.
+
+    Script errors, CSP violations and requests to other origins fail the test.
+    """
+    faults: list[str] = []
+    timeout = 45_000 * timeout_scale()
+    expect.set_options(timeout=timeout)
+    context = await browser.new_context(**{"viewport": {"width": 1360, "height": 860}, **options})
+    context.set_default_timeout(timeout)
+    context.on("weberror", lambda error: faults.append(str(error.error.stack)))
+    context.on("console", lambda line: "Content Security Policy" in line.text and faults.append(line.text))
+    context.on(
+        "request", lambda sent: sent.url.removeprefix("blob:").startswith(origin) or faults.append(sent.url)
+    )
+    try:
+        yield await context.new_page()
+    finally:
+        print(*faults, sep="\n", file=sys.stderr)
+        await context.close()
     assert not faults
+
+
+@asynccontextmanager
+async def browser_page(*, program: str | None = None, **options: Any) -> AsyncIterator[Page]:
+    """Yield a `new_page` in a browser of its own."""
+    async with launched(program) as browser, new_page(browser, **options) as page:
+        yield page
 
 
 def region(page: Page, name: str) -> Locator:
@@ -118,12 +130,6 @@ async def act(page: Page, verb: str, *, shows: str = "", replicas: int | None = 
         await dialog.get_by_label("Replicas").fill(str(replicas))
     await dialog.get_by_role("button", name=verb).click()
     await expect(dialog).to_have_count(0)
-
-
-@pytest.fixture
-async def page() -> AsyncIterator[Page]:
-    async with browser_page() as made:
-        yield made
 
 
 _CUT_OFF = """() => {

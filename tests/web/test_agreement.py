@@ -3,7 +3,6 @@
 import re
 import zlib
 
-import pytest
 from aiohttp import web
 from msgspec.structs import replace
 from playwright.async_api import Page, expect
@@ -23,12 +22,13 @@ from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
 from tests.api.fakes import NO_LEADER
 from tests.features.stacks.api_harness import PATH, deploy, finish
-from tests.web.browser import ESCAPED, HOSTILE, act, fits_the_screen, go, open_tab, page, region, row
+from tests.web.browser import ESCAPED, HOSTILE, act, fits_the_screen, go, open_tab, region, row
 from tests.web.conftest import complete_upgrade, serve
+from tests.web.shared_browser import MARKS, browser, page, rig
 
-__all__ = ["page"]
+__all__ = ["browser", "page", "rig"]
 
-pytestmark = [pytest.mark.browser, pytest.mark.slow]
+pytestmark = MARKS
 
 PHONE = {"width": 375, "height": 700}
 DATABASE = {

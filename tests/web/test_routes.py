@@ -10,12 +10,13 @@ from swarmpy.model.objects import InternalCA, OrderFailure
 from swarmpy.model.specs import SECOND
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
-from tests.web.browser import ESCAPED, HOSTILE, fits_the_screen, go, page, region, row
+from tests.web.browser import ESCAPED, HOSTILE, fits_the_screen, go, region, row
 from tests.web.conftest import serve
 from tests.web.routed_services import add_routes
+from tests.web.shared_browser import MARKS, browser, page, rig
 
-__all__ = ["page"]
-pytestmark = [pytest.mark.browser, pytest.mark.slow]
+__all__ = ["browser", "page", "rig"]
+pytestmark = MARKS
 
 DAY = 86400 * SECOND
 YEAR_2100 = 4102444800 * SECOND

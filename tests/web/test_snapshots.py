@@ -20,12 +20,13 @@ from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
 from tests.features.stacks.api_harness import deploy
-from tests.web.browser import ESCAPED, HOSTILE, fits_the_screen, go, page, region, row
+from tests.web.browser import ESCAPED, HOSTILE, fits_the_screen, go, region, row
 from tests.web.conftest import serve
+from tests.web.shared_browser import MARKS, browser, page, rig
 from tests.web.visitor import visit
 
-__all__ = ["page"]
-pytestmark = [pytest.mark.browser, pytest.mark.slow]
+__all__ = ["browser", "page", "rig"]
+pytestmark = MARKS
 
 YEAR_2020 = 1577836800 * SECOND
 

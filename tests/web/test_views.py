@@ -43,15 +43,15 @@ from tests.web.browser import (
     fits_the_screen,
     go,
     open_tab,
-    page,
     region,
     row,
 )
 from tests.web.conftest import complete_upgrade, serve, update_service
+from tests.web.shared_browser import MARKS, browser, page, rig
 
-__all__ = ["page"]
+__all__ = ["browser", "page", "rig"]
 
-pytestmark = [pytest.mark.browser, pytest.mark.slow]
+pytestmark = MARKS
 
 
 async def test_text_from_users_stays_text_and_fits_a_phone(rig: Rig, page: Page) -> None:
