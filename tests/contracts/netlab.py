@@ -68,6 +68,8 @@ class Lab:
         for address in addresses:
             options = "nodad" if ":" in address else ""
             commands.append(f"address add {address} dev {link} {options}")
+        if any(":" in address for address in addresses):  # forwarding would wait for the link-local address
+            run_in_netns(space, _write, f"/proc/sys/net/ipv6/conf/{link}/accept_dad", "0")
         ip_batch(own, *commands, f"link set {link} up")
 
     @staticmethod

@@ -91,7 +91,7 @@ def docker(lab: Lab, node: Node, *rules: str) -> None:
 @pytest.mark.parametrize("former", [False, True], ids=["fresh", "former"])
 @pytest.mark.parametrize("end", [["-j RETURN"], [], [f"-s {OTHER} -j RETURN", "-j RETURN"]])
 async def test_the_administrators_rules_come_first(mesh: Lab, end: list[str], former: bool) -> None:
-    node, refused = mesh.nodes[0], f"-s {CLIENT} -p tcp --dport {PORT} -j DROP"
+    node, refused = mesh.nodes[0], f"-s {CLIENT} -p tcp --dport {PORT} -j REJECT --reject-with tcp-reset"
     ip(f"-n {mesh.name(mesh.outside)} address replace {OTHER}/24 dev eth0")
     # Older versions put their exceptions before all other rules.
     ours = [f"-{side} gwi -j ACCEPT" for side in "io"] if former else []
@@ -103,8 +103,8 @@ async def test_the_administrators_rules_come_first(mesh: Lab, end: list[str], fo
         async def holds() -> None:
             assert await life.observe() == print_of
             assert call(mesh.outside, HOST, PORT, source=(OTHER, 0))[1] == OTHER
-            with pytest.raises(TimeoutError):
-                call(mesh.outside, HOST, PORT, source=(CLIENT, 0), timeout=1)
+            with pytest.raises(ConnectionRefusedError):
+                call(mesh.outside, HOST, PORT, source=(CLIENT, 0))
 
         await holds()
         assert "gwi" not in run_in(mesh, node.space, "iptables -S DOCKER-USER")

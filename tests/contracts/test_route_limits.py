@@ -42,8 +42,15 @@ async def test_denied_clients_get_403_even_if_they_are_allowed(site):
     assert [reply.status for reply in replies] == [200, 403, 200, 403]
 
 
-@pytest.mark.parametrize("added", [False, True], ids=["file", "runtime"])
-@pytest.mark.parametrize("options", ["", ",hold-timeout=0"])
+@pytest.mark.parametrize(
+    ("added", "options"),
+    [
+        (False, ""),
+        (True, ",hold-timeout=0"),
+        pytest.param(True, "", marks=pytest.mark.full),
+        pytest.param(False, ",hold-timeout=0", marks=pytest.mark.full),
+    ],
+)
 async def test_a_request_beyond_the_limit_waits_and_then_gets_503(site, added, options):
     route = f"{A},max-requests=2{options}"
     await site.apply({route: "t2" if added else "t1"})
@@ -186,8 +193,17 @@ async def test_queued_requests_are_held_when_a_gap_begins(site, cause):
 
 
 @versions
-@pytest.mark.parametrize("size", [1, 16_000, 100_000])
-@pytest.mark.parametrize("sticky", [False, True])
+@pytest.mark.parametrize(
+    ("size", "sticky"),
+    [
+        (1, False),
+        (16_000, True),
+        (100_000, False),
+        pytest.param(1, True, marks=pytest.mark.full),
+        pytest.param(16_000, False, marks=pytest.mark.full),
+        pytest.param(100_000, True, marks=pytest.mark.full),
+    ],
+)
 async def test_a_queued_request_whose_client_has_left_is_not_passed_on(site, version, size, sticky):
     route = f"a.test,max-requests=1,sticky={str(sticky).lower()}"
     await site.apply({route: "t1 t2" if sticky else "t1"}, Certificates({"a.test": self_signed("a.test")}))
