@@ -45,6 +45,7 @@ as_root() {
     kill -TERM $$
     sleep 0.5
 }
+apt-cache() { :; }
 apt_install something
 """
 
@@ -62,6 +63,7 @@ def test_interrupted_setup_reenables_service_starts(tmp_path: Path) -> None:
 
 KILLED = """
 as_root() { if [ "$1" != env ]; then "$@"; fi; }
+apt-cache() { :; }
 apt_install something
 """
 
@@ -79,6 +81,7 @@ def test_setup_removes_leftovers_of_killed_run(tmp_path: Path, whose: str, stays
 
 VERBOSE = """
 as_root() { if [[ $* == *"apt-get install"* ]]; then seq 200 && return "$STATUS"; else cat >/dev/null; fi; }
+apt-cache() { :; }
 apt_install something
 """
 

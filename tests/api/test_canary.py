@@ -9,6 +9,7 @@ import pytest
 from swarmpy.api.resources.events import diff_events
 from swarmpy.model.commands import DecideCanary
 from swarmpy.model.labels.canary import LABEL
+from tests.cli.in_thread import run_in_thread
 from tests.features.stacks.api_harness import finish
 
 COMPOSE = "services:\n  web:\n    image: app:%d\n    x-canary: %s\n    deploy: {replicas: 2}\n"
@@ -22,22 +23,36 @@ class Command:
 
     async def run(self, meanwhile=None):
         """Call `meanwhile` once the command has shown a running step. Return the exit code and the output."""
-        command = (sys.executable, "-m", "swarmpy", "-H", f"unix://{self._rig.socket}", *self._words)
+        words = ("-H", f"unix://{self._rig.socket}", *self._words)
+        ticking = asyncio.create_task(self._tick())
+        try:
+            if meanwhile:
+                return await self._watch(words, meanwhile)
+            result = await run_in_thread(*words)
+            return result.code, result.out + result.err
+        finally:
+            ticking.cancel()
+
+    async def _watch(self, words, meanwhile):
         process = await asyncio.create_subprocess_exec(
-            *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
+            sys.executable,
+            "-m",
+            "swarmpy",
+            *words,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.STDOUT,
         )
-        ticking, output = asyncio.create_task(self._tick()), ""
+        output = ""
         async for line in process.stdout:
             output += line.decode()
             if meanwhile and "for at least" in output:
                 await meanwhile()
                 meanwhile = None
-        ticking.cancel()
         return await process.wait(), output
 
     async def _tick(self):
         while True:
-            await finish(self._rig)
+            await finish(self._rig, steps=2)
             await asyncio.sleep(0.1)
 
 

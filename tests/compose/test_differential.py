@@ -16,7 +16,10 @@ from tests.compose import generated
 from tests.compose.normalise import normalised
 from tests.compose.samples import write
 
-SEEDS = range(int(os.environ.get("SWARMPY_COMPOSE_SEEDS", "4")))
+MORE_SEEDS = os.environ.get("SWARMPY_COMPOSE_SEEDS")
+SEEDS = (0, 1, *(pytest.param(seed, marks=pytest.mark.full) for seed in (2, 3)))
+if MORE_SEEDS:
+    SEEDS = range(int(MORE_SEEDS))
 OTHER_COMPOSE = os.environ.get("SWARMPY_COMPOSE")
 OFTEN = ["command", "env_file", "environment", "ports", "volumes", "secrets"]
 if OTHER_COMPOSE:

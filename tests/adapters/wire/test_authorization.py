@@ -142,28 +142,37 @@ async def serving_everything(town: NodeFactory) -> TlsTransport:
     return transport
 
 
-@pytest.mark.parametrize("method", sorted(authorization.RULES))
-@pytest.mark.parametrize("kind", EVERY)
-async def test_rule(town: NodeFactory, method: str, kind: str) -> None:
-    rule = authorization.RULES[method]
-    transport = await serving_everything(town)
-    role = "worker" if "worker" in rule.roles else "manager"
-    context = context_of(town, credentials(town, kind, role))
+async def outcome(transport: TlsTransport, context: ssl.SSLContext, rule: authorization.Rule) -> object:
+    try:
+        await use(transport, context, rule.method, rule.kind)
+    except RemoteError as refused:
+        return refused.code, refused.data
+    except TransportError:
+        return "no connection"
+    return "served"
+
+
+def expected_outcome(kind: str, rule: authorization.Rule) -> object:
     if kind in GOOD and GOOD[kind] in rule.roles:
-        await use(transport, context, method, rule.kind)
-        return
+        return "served"
     if kind in BROKEN:
-        with pytest.raises(TransportError) as broken:
-            await use(transport, context, method, rule.kind)
-        assert not isinstance(broken.value, RemoteError)
-        return
-    with pytest.raises(RemoteError) as refused:
-        await use(transport, context, method, rule.kind)
-    assert refused.value.code == "PermissionDenied"
-    expected = authorization.REVOKED if kind in REVOKED else authorization.FORBIDDEN
+        return "no connection"
+    reason = authorization.REVOKED if kind in REVOKED else authorization.FORBIDDEN
     if kind == "none":
-        expected = authorization.UNAUTHENTICATED
-    assert refused.value.data == {"reason": expected}
+        reason = authorization.UNAUTHENTICATED
+    return "PermissionDenied", {"reason": reason}
+
+
+@pytest.mark.parametrize("kind", EVERY)
+async def test_every_rule(town: NodeFactory, kind: str) -> None:
+    transport = await serving_everything(town)
+    contexts = {role: context_of(town, credentials(town, kind, role)) for role in ("worker", "manager")}
+    found, expected = {}, {}
+    for method, rule in authorization.RULES.items():
+        role = "worker" if "worker" in rule.roles else "manager"
+        found[method] = await outcome(transport, contexts[role], rule)
+        expected[method] = expected_outcome(kind, rule)
+    assert found == expected
 
 
 @pytest.mark.parametrize("kind", ["none", "worker", "manager"])

@@ -97,7 +97,7 @@ class Shared(PlanHarness):
 
 
 @pytest.mark.parametrize("grants", [(), ("network=a_proxy",), ("network=billing_net",)], ids=str)
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.full)])
 def test_other_stacks_resolve_and_route_as_before(seed, grants):
     rng, cluster = random.Random(seed), Shared(grants)
     task_ids = tuple(one.id for one in cluster.tasks())

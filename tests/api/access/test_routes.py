@@ -25,12 +25,14 @@ from tests.api.access.calls import accepted, create, refused
 from tests.api.access.conftest import PASSWORD, Team, container, deploy, encoded, named, service, update
 from tests.api.access.spec_patches import BIND, ROUTES, label, task, volume
 from tests.api.conftest import Rig
-from tests.api.fakes import FakeEntropy
+from tests.api.fakes import START, FakeEntropy
 from tests.features.rules import RULES
 
 VALUE = "not-for-viewers"
 HASH = "$6$salt$" + "h" * 86
-QUERY = "stdout=1&since=0&until=4000000000&tasks=1&verbose=1&status=1&port=80&version=1&from=1"
+UNTIL = START // 10**9 + 86400
+"""In seconds. The clock stands there, so a stream ends by itself."""
+QUERY = f"stdout=1&since=0&until={UNTIL}&tasks=1&verbose=1&status=1&port=80&version=1&from=1"
 ENGINE_PATHS = re.compile(r"GET (/v[0-9.]+)?/(_ping|version|info|distribution/\S+|networks/(host|bridge))")
 
 
@@ -59,7 +61,7 @@ async def shop(team: Team, monkeypatch: pytest.MonkeyPatch) -> Team:
     monkeypatch.setattr(
         team.admin.control, "explain", lambda *args: msgspec.to_builtins(explain(*args, rules=RULES))
     )
-    team.admin.clock.time = 4 * 10**18
+    team.admin.clock.time = UNTIL * 10**9
     raft = RaftStatus(role=RaftRole.LEADER, term=1, leader="", members=(), commit_index=1, applied_index=1)
     metrics = NodeMetrics(True, 0, 0, ManagerMetrics(raft, team.state, True, LeaderCounters()))
     monkeypatch.setattr(team.admin.local, "metrics", lambda: metrics)

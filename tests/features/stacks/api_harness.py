@@ -19,10 +19,10 @@ def upgrade(rig, *, in_use=True):
     rig.control.evolve([*map(Put, nodes), Put(replace(state.cluster, feature_level=2 if in_use else 1))])
 
 
-async def finish(rig):
+async def finish(rig, steps=20):
     """Let time pass until the running release has ended."""
     control = rig.control
-    for _ in range(20):
+    for _ in range(steps):
         control.current = control.current.with_changes([], at=control.current.at + 10**10)
         control.settle()
         for release in history.running(control.current):
