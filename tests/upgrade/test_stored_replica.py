@@ -76,5 +76,5 @@ async def test_the_memory_guard_keeps_its_setting_without_a_leader(files, backup
         await guard.restore()
     finally:
         disk.close()
-    assert guard._is_on == backup.state.cluster.memory_guard == (version in since("0.6.0"))
+    assert guard._is_on == backup.stored_cluster.memory_guard == (version in since("0.6.0"))
     assert any(sample.available for sample in guard._saved) == (version in since("0.7.0"))
