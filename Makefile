@@ -26,15 +26,19 @@ SETUP = PYTHON="$(PYTHON)" tools/setup.sh
 SEED ?= 1
 # One more than there are cores, because many tests wait for a timer or a child process.
 WORKERS ?= $(shell echo $$(($$(nproc 2>/dev/null) + 1)))
+# A lab waits about half of the time, so two keep two cores busy.
+LABS ?= 2
+# Without bytecode, each worker would compile all tests again.
+unexport PYTHONDONTWRITEBYTECODE
 PYTEST = PYTHONHASHSEED=$(SEED) $(BIN)/python -m pytest --randomly-seed=$(SEED) $(TESTFLAGS)
 PARALLEL = --numprocesses=$(WORKERS)
 
-# $(call suite,MARKERS): lint, the docs, then the selected tests. Those with real Engines run last and alone, because
+# $(call suite,MARKERS): lint, the docs, then the selected tests. Those with real Engines run last and apart, because
 # their nodes count as down when they get no CPU. A step that fails does not keep the others from running.
 PARTS = lint unit lab
 part_lint = $(MAKE) --no-print-directory lint || status=1; $(MAKE) --no-print-directory docs
 part_unit = $(PYTEST) $(PARALLEL) -m "not lab$(1)"
-part_lab = $(PYTEST) -m "lab$(1)"
+part_lab = $(PYTEST) --numprocesses=$(LABS) -m "lab$(1)"
 suite_needs = $(if $(filter lint,$(PARTS)),docs) $(if $(filter unit lab,$(PARTS)),test)
 suite = status=0; $(foreach part,$(PARTS),$(call part_$(part),$(1)) || status=1;) exit $$status
 

@@ -1,7 +1,9 @@
 """Order of the tests, their distribution over pytest-xdist workers, and their timeouts."""
 
 import os
+from collections import Counter
 from collections.abc import Generator
+from pathlib import Path
 
 import pytest
 from xdist.remote import Producer
@@ -34,9 +36,19 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FileSch
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> Generator[None]:
-    """Tests that boot a kernel take longest, so they start first. Real Engines come last, destructive cases at the end."""
+    """Tests that boot a kernel take longest, so they start first. Real Engines come last, destructive cases at the end.
+
+    Among the lab's files, those with the longest timeouts start first, so that the workers finish together.
+    """
     yield  # pytest-randomly shuffles here
-    items.sort(key=lambda item: (not _boots(item), _has(item, "lab"), _has(item, "destructive")))
+    allowed = Counter[Path]()
+    for item in items:
+        marker = item.get_closest_marker("timeout")
+        if marker is not None and _has(item, "lab"):
+            allowed[item.path] += marker.args[0]
+    items.sort(
+        key=lambda item: (not _boots(item), _has(item, "lab"), _has(item, "destructive"), -allowed[item.path])
+    )
     for item in items:
         _scale_timeout(item)
 
