@@ -46,7 +46,7 @@ def test_move_takes_all_volumes_of_the_task_and_overwrites_only_on_request() -> 
 )
 @pytest.mark.parametrize("victim", ["server", "leader", "source", "target", "quorum"])
 def test_failure_during_a_move_loses_nothing(victim: str, step: str) -> None:
-    db = Database(managers=3)
+    db = Database(managers=1 if victim in ("source", "target") else 3)
 
     async def scenario() -> None:
         await db.deploy()

@@ -24,6 +24,7 @@ def test_seeds_are_clean(seeds: range) -> None:
     "seed", [1566, 2077, 3095, 3288, 5169, 7069, 8969, 10402, 12181, 12338, 17003, 17065, 21895, 21957, 23015]
 )
 @pytest.mark.full
+@pytest.mark.campaign
 def test_regression_seeds_are_clean(seed: int) -> None:
     """Seeds that failed in campaigns. Their bugs also have dedicated tests, as seeds shift with the code."""
     outcome = run_seed("cluster", seed, features=())

@@ -23,14 +23,16 @@ from tests.sim.scenarios.scripted import (
     running_tasks,
     until,
 )
+from tests.sim.selection import sweep
 
 pytestmark = pytest.mark.slow
 FAULTS = ("join-worker", "join-manager", "crash-joining", "promote", "demote", "crash-promoted", "crash-demoted",
           "demote-leader", "role-flips", "transfer", "leave", "remove-node", "remove-lost", "wipe", "amnesia")  # fmt: skip
 
 
-def test_survives_membership_faults() -> None:
-    broken = first_violation("cluster", range(3), faults=FAULTS)
+@pytest.mark.parametrize("seed", sweep(range(3), sharded=2))
+def test_survives_membership_faults(seed: int) -> None:
+    broken = first_violation("cluster", [seed], faults=FAULTS)
     assert broken is None, f"seed {broken.seed}: {broken.violation}"
 
 

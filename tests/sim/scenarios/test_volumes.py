@@ -8,7 +8,7 @@ from tests.sim.selection import sweep
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", sweep([11, 0, *range(23, 72)], sharded=2))
+@pytest.mark.parametrize("seed", sweep([11, 0, *range(23, 72)]))
 def test_seed(seed):
     outcome = run_seed("volumes", seed)
     assert outcome.violation is None, f"swarmpy sim --world volumes --seed {seed}"
