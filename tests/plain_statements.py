@@ -6,11 +6,15 @@ from collections.abc import Iterator
 from tests import syntax
 
 PREDICATES = ("all", "any", "bool", "isinstance", "startswith", "endswith")
+LEAVES = (ast.Name, ast.Constant, ast.expr_context)
+"""Most nodes are of these types, which contain no expression."""
 
 
 def violations(source: str) -> Iterator[tuple[int, str]]:
     """Yield the line of each such expression in a module, and what to write instead."""
     for parent in syntax.nodes(source):
+        if isinstance(parent, LEAVES):
+            continue
         for node in ast.iter_child_nodes(parent):
             if isinstance(node, ast.IfExp):
                 complaint = _check_conditional(node, parent)
