@@ -1,0 +1,90 @@
+"""Services that rely on the defaults of 0.8.0 keep their tasks and their behaviour, and stop serving dotfiles."""
+
+import os
+import sys
+
+import pytest
+
+from swarmpy.lab import lab as labs
+from swarmpy.lab.layout import REGISTRY
+from tests.bench_lab import temporary_lab
+from tests.e2e.cluster import Cluster, wait_until
+from tests.features.git.lab_site import Site
+from tests.features.git.server import Project
+from tests.upgrade import earlier_defaults, release
+
+pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.ssh, pytest.mark.timeout(900)]
+
+PASSWORDS = {"ours": '"quoted"', "theirs": '"quoted"', "pushed": "quoted"}
+"""By stack. 0.8.0 gave only a followed one Compose's syntax."""
+ASK = """
+import socket, sys
+connection = socket.socket(socket.AF_UNIX)
+connection.connect(sys.argv[1])
+connection.sendall(b"GET /swarm HTTP/1.0\\r\\n\\r\\n")
+print(connection.makefile().readline())
+"""
+
+
+@pytest.fixture
+def site(tmp_path):
+    with temporary_lab(f"defaults-{os.getpid()}", managers=1, workers=0, with_cluster=False) as lab:
+        older = release.check_out(lab.folder / "release", earlier_defaults.VERSION)
+        release.form(lab, older)
+        server = lab.node(REGISTRY)
+        project = Project(tmp_path / "git")
+        with project.served(server.address, 22, labs.node_command(lab, server, [])) as url:
+            yield Site(Cluster(lab, older), project, url, tmp_path / "messages")
+
+
+def statuses(site, path):
+    address = site.cluster.lab.node("m1").address
+    flags = ("-o", "/dev/null", "-w", "%{http_code}", f"http://{address}{path}")
+    return {site.curl("-H", f"Host: {stack}.test", *flags) for stack in PASSWORDS}
+
+
+def containers(cluster):
+    return {stack: cluster.containers(f"{stack}_watch", "m1") for stack in PASSWORDS}
+
+
+def check_behaviour(site, stack):
+    cluster = site.cluster
+    [container] = cluster.container_ids(f"{stack}_watch", "m1")
+    pid, *variables = cluster.engine(
+        "inspect", "-f", '{{.State.Pid}} {{join .Config.Env " "}}', container, node="m1"
+    ).stdout.split()
+    assert f"PASSWORD={PASSWORDS[stack]}" in variables
+    assert " 200 " in cluster.exec_on("m1", sys.executable, "-c", ASK, f"/proc/{pid}/root/api").stdout
+    assert "-07-01 03:00 UTC" in site.run("explain", f"{stack}_yearly")
+
+
+def test_an_upgrade_from_0_8_0_and_the_unchanged_files_restart_nothing(site):
+    lab = site.cluster.lab
+    earlier_defaults.deploy(site.cluster)
+    site.project.push("First", earlier_defaults.files("pushed"))
+    site.run("grant", "add", "pushed", "host=pushed.test", "privileged")
+    site.follow("pushed")
+    for stack in PASSWORDS:
+        site.run("exec", f"{stack}_watch", "sh", "-c", "cd /www; mkdir .git; touch .env .git/config")
+    wait_until(lambda: statuses(site, "/.env") == {"200"}, 60, "the routes serve dotfiles")
+    assert statuses(site, "/.git/config") == {"200"}
+    before = containers(site.cluster)
+
+    site.cluster = cluster = Cluster(lab)
+    release.upgrade_at_once(cluster)
+    wait_until(lambda: statuses(site, "/.env") == {"404"}, 60, "the routes hide dotfiles")
+    assert (statuses(site, "/.git/config"), statuses(site, "/")) == ({"404"}, {"200"})
+
+    assert "is up to date" in site.run(*earlier_defaults.deployment(lab.folder, "ours"))
+    cluster.docker(*earlier_defaults.deployment(lab.folder, "theirs"))
+    site.ended("pushed", site.project.push("Second", {"README": "unused"}), "succeeded")
+    for stack in PASSWORDS:
+        check_behaviour(site, stack)
+        listed = [row["Setting"] for row in site.rows("stack", "settings", stack)]
+        assert len(listed) == 3, listed
+    assert containers(cluster) == before
+
+    site.run("stack", "rollback", "ours")
+    wait_until(lambda: not cluster.stopping_count("ours_watch"), 60, "the old task has stopped")
+    assert containers(cluster)["ours"] != before["ours"]
+    check_behaviour(site, "ours")
