@@ -90,9 +90,15 @@ async def test_certificates_and_snapshots_match_the_cli(cluster: Cluster, config
         expires = cluster.swarmpy("route", "ls", "--format", "{{.Expires}}").stdout.strip()
         await expect(row(page, "wiki.test")).to_contain_text(f"Internal CA{expires}")
         await go(page, "Snapshots")
-        await expect(region(page, "History")).to_contain_text("No snapshots yet")
+        await expect(region(page, "History")).to_be_visible()
         key = cluster.swarmpy("snapshot", "create", "--quiet", seconds=200).stdout.strip()
         await expect(row(page, key[:12])).to_contain_text("Complete")
+        # The built-in repository of the shared cluster may have snapshots of earlier cases.
+        listed = cluster.swarmpy("snapshot", "ls", "--quiet").stdout.split()
+        shown = region(page, "History").locator("tbody tr")
+        await expect(shown).to_have_count(len(listed))
+        for earlier in listed:
+            await expect(shown.filter(has_text=earlier[:12])).to_have_count(1)
         await expect(row(page, "pages").locator(".badge")).to_have_text("OK")
 
 

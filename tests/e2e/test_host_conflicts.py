@@ -25,7 +25,8 @@ def create(cluster: Cluster, name: str, *args: str) -> str:
 def test_host_port_and_missing_address_are_reported(cluster: Cluster) -> None:
     captured = "port 2222/tcp of service early is also used by program sshd on node w1"
     missing = "published on nosuch0, but no node has an interface of that name"
-    assert missing in create(cluster, "early", "--replicas=0", "-p", "2222:80", "-p", "nosuch0:2224:80")
+    flags = ("-d", "--name=early", "--replicas=0", "-p", "2222:80", "-p", "nosuch0:2224:80")
+    assert missing in cluster.swarmpy("service", "create", *flags, WEB_1).stderr  # Docker's CLI takes no name
     with sshd(cluster, "w1", "2222", "2223", "30000"):
         problems = findings(cluster, "problem")
         assert captured in problems
