@@ -122,6 +122,7 @@ class FakeControl:
         self.held: dict[str, NetworkSyncStatus] = {}
         self._reading = 0
         self._readers = asyncio.Condition()
+        self._planner = reconcile.Planner()
         self._moved = asyncio.Event()
         self._watchers: list[Callable[[ClusterState, ClusterState], None]] = []
         self.settle()
@@ -141,7 +142,7 @@ class FakeControl:
     def settle(self) -> None:
         """Plan, start assigned tasks and stop undesired ones until nothing changes."""
         for _ in range(100):
-            planned = list(reconcile.plan(self.current.at, self.current).changes)
+            planned = list(self._planner.plan(self.current.at, self.current).changes)
             if planned:
                 self.evolve(planned)
             ran = [Put(after) for task in self.current.tasks if (after := _agent(task)) is not None]
@@ -160,7 +161,7 @@ class FakeControl:
         """Mark all stopping tasks as stopped."""
         unwanted = [task for task in self.current.tasks if task.desired > TaskState.RUNNING]
         self.evolve([Put(replace(item, status=TaskStatus(state=TaskState.SHUTDOWN))) for item in unwanted])
-        self.evolve(list(reconcile.plan(self.current.at, self.current).changes))
+        self.evolve(list(self._planner.plan(self.current.at, self.current).changes))
 
     async def submit(self, command: AnyCommand) -> Result:
         if self.broken is not None:
