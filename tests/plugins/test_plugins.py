@@ -93,6 +93,26 @@ def test_a_modules_fixture_is_set_up_on_one_worker_only(project) -> None:
     project.runpytest_subprocess("-n", "2").assert_outcomes(passed=21)
 
 
+PROPERTY = """
+from hypothesis import given, settings, strategies
+
+@settings(max_examples=80)
+@given(strategies.integers())
+def test_property(number):
+    with open("examples", "a") as file:
+        print(number, file=file)
+"""
+
+
+@pytest.mark.parametrize(("markers", "examples"), [("not full", 20), ("full", 80)])
+def test_only_the_long_cases_draw_all_examples(pytester, markers, examples) -> None:
+    pytester.makeini("[pytest]\nmarkers = full")
+    pytester.makepyfile(PROPERTY)
+    plugins = ("-p", "tests.plugins.hypothesis_profiles", "-p", "no:asyncio")
+    pytester.runpytest(*plugins, "-m", markers).assert_outcomes(passed=1, deselected=1)
+    assert len((pytester.path / "examples").read_text().splitlines()) == examples
+
+
 @pytest.mark.virtual_time
 async def test_virtual_time_counts_timers_but_not_stalls() -> None:
     started = virtual_now()

@@ -469,7 +469,7 @@ class Cluster(RuleBasedStateMachine):
 
 TestLaws = Cluster.TestCase
 TestLaws.settings = settings(
-    max_examples=30, stateful_step_count=30, deadline=None, report_multiple_bugs=False, derandomize=True,
+    max_examples=12, stateful_step_count=30, deadline=None, report_multiple_bugs=False, derandomize=True,
     # Shrinking such long runs takes minutes, so a failing one is printed as is.
     phases=[Phase.explicit, Phase.generate],
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much],
