@@ -39,7 +39,7 @@ pytest.register_assert_rewrite(
     "tests.manager.follower",
     "tests.plan.agent.network_harness",
     "tests.plan.canary.split_harness",
-    "tests.plan.orchestrator.moves",
+    "tests.plan.oracle",
     "tests.sim.scenarios.disaster",
     "tests.sim.scenarios.split_brain",
     "tests.upgrade.stored_features",

@@ -4,7 +4,7 @@ from swarmpy.model.streams.image_volumes import ImageVolumes
 from swarmpy.plan.rebalance import planner
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node
-from tests.plan.orchestrator.moves import checked_planner
+from tests.plan.oracle import checked_planner
 
 
 def cluster(*specs, old=("a",), new=("b",), history=5):

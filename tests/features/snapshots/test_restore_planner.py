@@ -14,7 +14,6 @@ from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import Snapshot, SnapshotSettings, VolumeSnapshot, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.levels import FEATURE_LEVEL
-from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.restore import restore
 from swarmpy.plan.volume_lifecycle import sources
@@ -24,6 +23,7 @@ from swarmpy.state.changes import Put
 from tests.features.rules import RULES
 from tests.features.snapshots.repositories import REPOSITORY
 from tests.plan.harness import SECOND, make_node
+from tests.plan.oracle import checked_planner
 from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful
 
 ANONYMOUS = {"Type": "volume", "Target": "/cache"}
@@ -86,7 +86,7 @@ class Cluster(VolumeHarness):
             feature_level=FEATURE_LEVEL,
         )  # fmt: skip
         self.state = restore(self.now, self.recovery.state, manager, "192.0.2.9:2377", grace, RULES)
-        self._incremental = reconcile.Planner()
+        self.planner = checked_planner(invariants=True)
         self.join(first)
 
     def join(self, name, **fields):

@@ -2,27 +2,13 @@
 
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.plan.pipeline import reconcile
 from tests.plan.harness import PlanHarness, make_node, spec
+from tests.plan.oracle import checked_planner
 
 ORDERS = ("stop-first", "start-first")
 ZONE = {"zone": "a"}
 IN_ZONE = {"Placement": {"Constraints": ["node.labels.zone==a"]}}
 ROUTED = {"Labels": {ROUTES_LABEL: "shop.test,port=80"}}
-
-
-def checked_planner():
-    """Return a planner that checks each plan against the incremental planner and for a fixed point."""
-    incremental = reconcile.Planner()
-
-    def plan(now, state):
-        result = reconcile.plan(now, state)
-        assert incremental.plan(now, state) == result
-        if result.changes:
-            assert not reconcile.plan(now, state.with_changes(result.changes, state.version + 1, now)).changes
-        return result
-
-    return plan
 
 
 def web(order, replicas=4, parallelism=1, template=IN_ZONE, **extra):

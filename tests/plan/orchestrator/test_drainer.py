@@ -12,10 +12,10 @@ from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.orchestrator import moves
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_cluster, make_node, spec
+from tests.plan.oracle import checked_planner
 from tests.plan.orchestrator.moves import (
     ORDERS,
     ZONE,
-    checked_planner,
     run_to_the_end,
     starting,
     wait,

@@ -6,8 +6,9 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Resource
 from swarmpy.plan.diagnostics.explain import explain
 from tests.plan.harness import GIB, PlanHarness, make_node, spec
+from tests.plan.oracle import checked_planner
 from tests.plan.orchestrator.exclusive_specs import HOST_PORT, ONE_PER_NODE
-from tests.plan.orchestrator.moves import checked_planner, run_to_the_end, starting
+from tests.plan.orchestrator.moves import run_to_the_end, starting
 
 
 def updating(nodes, replicas, old, new):

@@ -6,7 +6,7 @@ from swarmpy.model.commands import UpdateService
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.rebalance import planner
 from swarmpy.sim.checkers import invariants
-from tests.plan.orchestrator.moves import checked_planner
+from tests.plan.oracle import checked_planner
 from tests.plan.orchestrator.routed_site import Site
 from tests.plan.rebalance_harness import no_image_volumes
 

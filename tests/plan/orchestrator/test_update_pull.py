@@ -8,8 +8,9 @@ from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
+from tests.plan.oracle import checked_planner
 from tests.plan.orchestrator.exclusive_specs import ONE_PER_NODE
-from tests.plan.orchestrator.moves import checked_planner, starting
+from tests.plan.orchestrator.moves import starting
 
 DATA = {"Type": "volume", "Source": "data", "Target": "/data"}
 DATABASE = {"Labels": {"io.swarmpy.volume-affinity": "auto"}, "mounts": [DATA]}

@@ -12,12 +12,11 @@ from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.levels import FEATURE_LEVEL
-from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.volume_lifecycle.moves import startable_moves
-from swarmpy.sim.checkers.invariants import check, check_transition
 from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP, RULES
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
+from tests.plan.oracle import checked_planner
 
 START_FIRST = {"UpdateConfig": {"Order": "start-first"}}
 
@@ -40,20 +39,9 @@ class VolumeHarness(PlanHarness):
 
     def __init__(self, *extra_nodes, new=False) -> None:
         nodes = [make_node(name, plugins=(("Volume", "ebs"),)) for name in ("w1", "w2", "w3")]
-        super().__init__(*nodes, *extra_nodes, planner=self._lawful)
-        self._incremental = reconcile.Planner()
+        super().__init__(*nodes, *extra_nodes, planner=checked_planner(invariants=True))
         if new:
             self.put(Put(replace(self.state.cluster, volume_affinity="auto", feature_level=FEATURE_LEVEL)))
-
-    def _lawful(self, now, state):
-        plan = reconcile.plan(now, state)
-        assert self._incremental.plan(now, state) == plan
-        assert self._incremental.plan(now, state) == plan
-        after = state.with_changes(plan.changes, state.version + 1, now)
-        if plan.changes:
-            assert not reconcile.plan(now, after).changes
-        assert [*check(after), *check_transition(state, after)] == []
-        return plan
 
     def submit(self, command) -> tuple[str, ...]:
         changes, result = admit(self.now, self.state, command, {}, RULES)
