@@ -7,10 +7,12 @@ import pytest
 from swarmpy.agent.health import NodeHealth
 from swarmpy.agent.network.engine_firewall import POLL_INTERVAL, EngineFirewallMonitor
 from swarmpy.model.conditions import ENGINE_FIREWALL
+from swarmpy.sim.runtime.loop import SimLoop
 from tests.agent.stubs import FakeEngine, FakePathProber
 
+EVENT_LOOP = SimLoop
 
-@pytest.mark.virtual_time
+
 @pytest.mark.parametrize(
     ("polls", "expected"),
     [

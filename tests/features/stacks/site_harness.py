@@ -148,7 +148,8 @@ class Site(StackHarness):
                 samples = self._samples(self.judge.queries(self.now, self.state, self.latest))
                 if command := self.judge.look(self.now, self.state, self.latest, samples):
                     self.submit(command)
-            self.submit(c.AdvanceRelease(id=self.latest.id))
+            if self.latest.state == "running":
+                self.submit(c.AdvanceRelease(id=self.latest.id))
             self.advance(1)
 
     def start(self, *services, atomic=False):
