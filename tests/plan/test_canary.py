@@ -27,6 +27,7 @@ from swarmpy.state.changes import Put
 from tests.features.stacks.harness import file, service
 from tests.features.stacks.release_harness import Releases
 from tests.plan.leader import admit, describe_command
+from tests.sim.selection import sample
 
 ROUTE = {ROUTES_LABEL: "shop.test,port=80,tls=off"}
 DATA = {"Type": "volume", "Source": "data", "Target": "/data"}
@@ -499,7 +500,7 @@ def test_audit_lines(running):
     assert phrases(update) == ["service updated", "canary replaced", "canary started"]
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", sample(range(8), 0, 1))
 def test_no_replica_runs_a_version_that_was_not_promoted(seed):
     rng, h, promoted, version = random.Random(seed), Canaries(), {"app:0"}, 0
     h.deploy(web(0))

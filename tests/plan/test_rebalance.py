@@ -20,6 +20,7 @@ from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.orchestrator.moves import starting, wait
 from tests.plan.rebalance_harness import cluster, no_image_volumes
+from tests.sim.selection import sample
 
 WEB = "service-web"
 
@@ -109,7 +110,7 @@ def test_plan_is_as_even_as_brute_force_with_no_more_moves(seed):
     assert not plans(stage, WEB)[0].moves
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", sample(range(40), *range(12)))
 def test_second_rebalance_of_all_services_plans_nothing(seed):
     rng = random.Random(seed)
     nodes = [make_node(name, cpus=rng.randint(4, 9), labels={"zone": rng.choice("xy")}) for name in "abcde"]

@@ -1,7 +1,7 @@
-"""Divides a simulation's seeds and variants among `make test`, the shards and `make test-campaign`."""
+"""Divides a test's seeds and variants among `make test`, the shards and `make test-campaign`."""
 
 from collections.abc import Iterable
-from itertools import pairwise, starmap
+from itertools import pairwise, product, starmap
 
 import pytest
 
@@ -37,6 +37,17 @@ def sample(cases: Iterable, *default: object) -> list:
         )
         for case in cases
     ]
+
+
+def combinations(*axes: Iterable) -> list:
+    """Return test parameters for each combination of the axes' values, which may be tuples of arguments.
+
+    `make test` runs as few as it takes to have every value once, and the shards the others.
+    """
+    columns = [[value if isinstance(value, tuple) else (value,) for value in axis] for axis in axes]
+    rows = range(max(map(len, columns)))
+    default = [sum((column[row % len(column)] for column in columns), ()) for row in rows]
+    return sample((sum(values, ()) for values in product(*columns)), *default)
 
 
 def span(seeds: range) -> str:

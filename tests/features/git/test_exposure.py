@@ -12,6 +12,7 @@ from swarmpy.model.labels import routes
 from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Delete, Put
 from tests.features.git.commits import commits
+from tests.sim.selection import combinations
 
 __all__ = ["commits"]
 
@@ -98,8 +99,10 @@ def restrictions(commits, service="s_web"):
     }
 
 
-@pytest.mark.parametrize("key", RESTRICTIONS)
-@pytest.mark.parametrize("origin", ["the file", "the file, for another host", "a flag", "a manual change"])
+@pytest.mark.parametrize(
+    ("key", "origin"),
+    combinations(RESTRICTIONS, ["the file", "the file, for another host", "a flag", "a manual change"]),
+)
 def test_a_route_that_is_given_again_keeps_a_restriction_until_it_is_lifted(commits, origin, key):
     option = f"{key}={RESTRICTIONS[key]}"
     text = with_routes("shop.test,port=80")

@@ -25,6 +25,7 @@ from swarmpy.state.changes import Delete, Put
 from tests.features.git.plan_harness import REPOSITORY
 from tests.features.stacks.harness import service
 from tests.features.stacks.release_harness import ALICE, JOB, Releases
+from tests.sim.selection import sample
 
 ROUTE = "shop.test,tls=off,port=80"
 KINDS = ("maintenance", "stopped", "suspended")
@@ -130,7 +131,7 @@ def h():
     return found
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sample(range(3), 0))
 def test_only_the_operator_starts_and_ends_overrides(h, seed):
     rng = random.Random(seed)
     h.set_limit(str((1, 2, 10)[seed]))

@@ -27,6 +27,7 @@ from swarmpy.sim.fakes.routes.proxy import SimProxy
 from swarmpy.sim.runtime.loop import SimLoop
 from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import PlanHarness, make_node, spec
+from tests.sim.selection import combinations
 
 EVENT_LOOP = SimLoop
 TASKS = 3
@@ -149,18 +150,20 @@ async def shop():
     assert [one for one in ended if isinstance(one, Exception)] == []
 
 
-@pytest.mark.parametrize("entries", [1, 3])
 @pytest.mark.parametrize(
-    ("workers", "page_time", "before", "spike", "timeout", "clients"),
-    [
-        (2, 0.5, 0.5, 2.5, (8, 8), 200),
-        (2, 0.5, 0, 2.5, (8, 8), 1),
-        (2, 0.25, 0.05, 3, (6, 6), 1),
-        (2, 0.5, 0.8, 2, (6, 12), 200),
-        (8, 0.5, 0.3, 2, (8, 8), 200),
-        (4, 2, 0.5, 3, (10, 10), 200),
-        (2, 0.5, 0.2, 10, (8, 8), 200),
-    ],
+    ("entries", "workers", "page_time", "before", "spike", "timeout", "clients"),
+    combinations(
+        [1, 3],
+        [
+            (2, 0.5, 0.5, 2.5, (8, 8), 200),
+            (2, 0.5, 0, 2.5, (8, 8), 1),
+            (2, 0.25, 0.05, 3, (6, 6), 1),
+            (2, 0.5, 0.8, 2, (6, 12), 200),
+            (8, 0.5, 0.3, 2, (8, 8), 200),
+            (4, 2, 0.5, 3, (10, 10), 200),
+            (2, 0.5, 0.2, 10, (8, 8), 200),
+        ],
+    ),
 )
 async def test_a_spike_is_reported_within_a_minute_with_a_limit_that_fits(
     shop, entries, workers, page_time, before, spike, timeout, clients

@@ -15,6 +15,7 @@ import pytest
 
 from swarmpy.features.snapshots.adapter.live_volumes import engine, mirror, passes
 from swarmpy.model.streams.volumes import LocalVolume
+from tests.sim.selection import sample
 
 
 @pytest.fixture
@@ -135,7 +136,7 @@ def watched_pass(source, monkeypatch, meanwhile):
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", sample(range(8), 0, 1))
 def test_a_watched_pass_misses_no_change(source, monkeypatch, seed):
     rng = random.Random(seed)
     for _ in range(6):

@@ -17,6 +17,7 @@ from swarmpy.model.status_text import MISSING_SOURCE
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.state.changes import Put
 from tests.features.stacks.harness import StackHarness, node, service
+from tests.sim.selection import sample
 
 EMPTY, DATA = Source(kind="directory", empty=True), Source(kind="directory", digest="new")
 OLD_DATA, NFS = Source(kind="directory", digest="old"), Source(kind="directory", shared=True)
@@ -340,7 +341,7 @@ def test_unchanged_job_says_that_it_does_not_see_changes_in_the_project(source, 
     assert (note in stage.deploy(job, binds=binds)[-1].notes) == noted
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", sample(range(25), *range(8)))
 def test_database_never_runs_without_its_data(seed):
     """Nodes fail, join and get stale or empty copies, and the stack is removed and deployed, in any order."""
     rng, stage, home = random.Random(seed), cluster(), None

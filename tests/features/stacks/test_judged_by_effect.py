@@ -12,6 +12,7 @@ from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.releases import history
 from tests.features.stacks.site_harness import ROUTE, Site, action, app, db, duration, front, member
+from tests.sim.selection import combinations
 
 LISTENERS = {"app": 1, "db": 1, "worker": 0}
 JOB = {"ReplicatedJob": {}}
@@ -170,8 +171,7 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize("rate", [0, 10])
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize(("rate", "fault"), combinations([0, 10], FAULTS))
 @pytest.mark.parametrize(("tag", "outcome"), [(2, "succeeded"), (500, "failed")])
 def test_a_release_waits_for_the_end_of_a_fault_and_is_judged_then(rate, fault, tag, outcome):
     site, here = spread(rate)

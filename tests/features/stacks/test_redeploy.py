@@ -17,6 +17,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL, volumes
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.state.changes import Put
 from tests.features.stacks.harness import StackHarness, file, network, service
+from tests.sim.selection import sample
 
 MAY_RENAME = {"io.swarmpy.leave-volume": "data-a,data-b,data-c"}
 VOLUME = {"Type": "volume", "Source": "data", "Target": "/data"}
@@ -92,7 +93,7 @@ def printed(steps, capsys):
     return changed, remaining
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", sample(range(60), *range(15)))
 def test_output_names_exactly_the_changes_and_the_remaining_differences(seed, capsys):
     rng, stage, fresh = random.Random(seed), StackHarness(), StackHarness()
     for one in (stage, fresh):  # `auto` refuses a second replica on a volume

@@ -8,6 +8,7 @@ from swarmpy.model.labels import BUILT_LABEL
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.state import serialization
 from tests.features.stacks.site_harness import ROUTE, Site, action, app, db, duration, front, member
+from tests.sim.selection import combinations
 
 
 @pytest.mark.parametrize("atomic", [False, True])
@@ -105,8 +106,9 @@ def test_errors_that_outlast_a_rollback_are_not_held_against_the_next_release(at
     assert site.release(app(2), atomic=atomic).state == "succeeded"
 
 
-@pytest.mark.parametrize("atomic", [False, True])
-@pytest.mark.parametrize(("first", "pause"), [(500, 10), (500, 30), ("writes", 0)])
+@pytest.mark.parametrize(
+    ("atomic", "first", "pause"), combinations([False, True], [(500, 10), (500, 30), ("writes", 0)])
+)
 def test_a_failed_releases_requests_excuse_no_later_one(atomic, pause, first):
     site = Site(rate=10)
     for tag in (first, "writes", "writes"):
@@ -149,8 +151,7 @@ def test_errors_count_once_a_job_has_completed():
     assert duration(release) >= 30
 
 
-@pytest.mark.parametrize("atomic", [False, True])
-@pytest.mark.parametrize("fields", [{}, action("rollback")])
+@pytest.mark.parametrize(("atomic", "fields"), combinations([False, True], [{}, action("rollback")]))
 @pytest.mark.parametrize("others", [(), (member("backup", 1, volume="data"),)], ids=["alone", "shared"])
 def test_the_older_image_of_a_database_is_never_started(atomic, fields, others):
     site = Site(*others)

@@ -22,6 +22,7 @@ from swarmpy.plan.network import tables
 from swarmpy.state.changes import Put
 from tests.features.routes.plan_harness import Cluster, publishing
 from tests.plan.harness import make_node, spec
+from tests.sim.selection import sample
 
 NAMES = "abcde"
 ROUTES = ("", "{}.test,port=80", "{}.test", "{}.test,port=81,eject=false,hsts=1h", "a.test,port=80,after=a")
@@ -116,7 +117,7 @@ def run_agents(cluster, rng):
     cluster.advance(rng.choice((1, 10)))
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", sample(range(8), 0, 1))
 def test_it_equals_the_whole_table_after_every_change(seed, monkeypatch):
     rng, built, build = random.Random(seed), [], tables.build_table
     cluster = Watched(*(make_node(name, feature_level=FEATURE_LEVEL) for name in "xyz"))

@@ -24,6 +24,7 @@ from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.problems.services import assess
 from swarmpy.state.changes import Put
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec, submit
+from tests.sim.selection import combinations
 
 INTERVAL, RETRIES = 5, 5
 OUTPUT = f"{UNHEALTHY}: health check output: pw=hunter2"
@@ -221,8 +222,7 @@ def test_one_sick_replica_loses_its_traffic_and_fails(order, replicas):
     assert site.state.tasks[sick.id].status.state is TaskState.FAILED
 
 
-@pytest.mark.parametrize("outage", [28, 40, 60, 400])
-@pytest.mark.parametrize("replicas", [1, 2, 3])
+@pytest.mark.parametrize(("outage", "replicas"), combinations([28, 40, 60, 400], [1, 2, 3]))
 def test_replicas_that_fail_together_keep_serving(replicas, outage):
     site = Site()
     web = site.deploy(checked("web", replicas, order="start-first"))

@@ -6,6 +6,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.diagnostics.drain_progress import departures, unserved_slots
 from swarmpy.plan.orchestrator import moves
 from tests.plan.orchestrator.moves import IN_ZONE, ORDERS, ROUTED, on_w1, starting, web
+from tests.sim.selection import combinations
 
 DENIED = "pull access denied"
 CAUSES = [{"availability": "drain"}, {"labels": {}}]
@@ -27,9 +28,8 @@ def serving(stage, key):
     return [task.id for task in stage.running(key)]
 
 
-@pytest.mark.parametrize("order", ORDERS)
+@pytest.mark.parametrize(("order", "policy"), combinations(ORDERS, [{}, {"Delay": 0}, {"MaxAttempts": 1}]))
 @pytest.mark.parametrize("cause", CAUSES)
-@pytest.mark.parametrize("policy", [{}, {"Delay": 0}, {"MaxAttempts": 1}])
 def test_task_stays_until_the_target_has_its_image(order, cause, policy):
     stage, key, [old] = on_w1(web(order, 1, template=IN_ZONE | {"RestartPolicy": policy}))
     stage.set_node("w1", **cause)

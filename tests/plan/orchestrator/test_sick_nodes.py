@@ -9,8 +9,9 @@ from swarmpy.plan.admission.node import observe
 from swarmpy.plan.diagnostics.drain_progress import departures
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.nodes import sickness
-from swarmpy.plan.pipeline import reconcile
 from tests.plan.harness import PlanHarness, make_node, spec
+from tests.plan.oracle import checked_planner
+from tests.sim.selection import combinations
 
 PROBLEM = "node w1 reports a problem (it hangs)"
 ORDERS = ["stop-first", "start-first"]
@@ -20,16 +21,8 @@ class Cluster(PlanHarness):
     """Three nodes. Every plan is checked against the planner without a cache, and must be final."""
 
     def __init__(self):
-        super().__init__(*(make_node(name) for name in ("w1", "w2", "w3")))
+        super().__init__(*(make_node(name) for name in ("w1", "w2", "w3")), planner=checked_planner())
         self.hung = set()
-
-    def plan(self):
-        expected = reconcile.plan(self.now, self.state)
-        result = super().plan()
-        assert result.changes == expected.changes
-        if result.changes:
-            assert not reconcile.plan(self.now, self.state).changes
-        return result
 
     def _next_state(self, task):
         return None if task.node_id in self.hung else super()._next_state(task)
@@ -97,9 +90,8 @@ def test_an_engine_restart_a_busy_node_and_a_shared_cause_evict_nothing(names, p
     assert len(cluster.tasks(key)) == len(cluster.live(key)) == 3
 
 
-@pytest.mark.parametrize("order", ORDERS)
+@pytest.mark.parametrize(("order", "is_known"), combinations(ORDERS, [True, False]))
 @pytest.mark.parametrize("template", [with_volume, one_each])
-@pytest.mark.parametrize("is_known", [True, False])
 def test_an_update_spares_a_task_that_only_its_sick_node_could_replace(order, template, is_known):
     cluster = Cluster()
     old, new = (

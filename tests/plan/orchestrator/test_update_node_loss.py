@@ -4,6 +4,7 @@ import pytest
 
 from swarmpy.model.lifecycle import NodeState, TaskState
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
+from tests.sim.selection import combinations
 
 ONE_EACH = {"Placement": {"MaxReplicas": 1}}
 HALF = {"Resources": {"Reservations": {"NanoCPUs": 2 * 10**9}}}
@@ -21,9 +22,8 @@ def run_for(stage: PlanHarness, seconds: int) -> None:
         stage.run_agents()
 
 
-@pytest.mark.parametrize("history", [0, 5])
+@pytest.mark.parametrize(("history", "lost"), combinations([0, 5], NAMES))
 @pytest.mark.parametrize("loss", LOSSES)
-@pytest.mark.parametrize("lost", NAMES)
 def test_update_proceeds_after_node_loss(lost: str, loss: dict, history: int) -> None:
     """In a full cluster the lost node's task stays pending, and the update must not wait for it
     indefinitely.

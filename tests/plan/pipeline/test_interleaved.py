@@ -23,6 +23,7 @@ from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Change
 from swarmpy.state.cluster_state import ClusterState
 from tests.plan.harness import GIB, SECOND, PlanHarness, make_cluster, make_node, spec
+from tests.sim.selection import sample
 
 pytestmark = pytest.mark.usefixtures("small_tables_are_large")
 
@@ -260,7 +261,7 @@ def random_command(dice: random.Random, state: ClusterState) -> c.AnyCommand:
 # ---------------------------------------------------------------- runs
 
 
-@pytest.mark.parametrize("seed", range(18))
+@pytest.mark.parametrize("seed", sample(range(18), *range(6)))
 @pytest.mark.slow
 def test_cache_does_not_change_plans(seed: int) -> None:
     dice = random.Random(seed)

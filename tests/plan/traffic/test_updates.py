@@ -23,6 +23,7 @@ from swarmpy.plan.traffic.updates import UpdateJudge, due
 from tests.features.rules import ADMIT_STEP
 from tests.features.stacks.harness import node, service
 from tests.features.stacks.release_harness import Releases
+from tests.sim.selection import combinations
 
 
 def web(version, replicas=1, **update):
@@ -224,9 +225,9 @@ def test_a_worker_that_finishes_its_work_excuses_no_errors():
     assert h.states[1] == "failed"
 
 
-@pytest.mark.parametrize("replicas", [1, 3])
 @pytest.mark.parametrize(
-    ("version", "seconds", "outcome"), [(2, 200, "succeeded"), ("500", 200, "failed"), (2, 320, "failed")]
+    ("replicas", "version", "seconds", "outcome"),
+    combinations([1, 3], [(2, 200, "succeeded"), ("500", 200, "failed"), (2, 320, "failed")]),
 )
 def test_an_update_is_judged_after_a_fault_of_its_databases_node(replicas, version, seconds, outcome):
     def site(version):

@@ -21,6 +21,7 @@ from swarmpy.plan.rebalance import planner as rebalancer
 from swarmpy.plan.volume_lifecycle.moves import startable_moves
 from swarmpy.plan.volumes.mounts import is_quiesced, task_volumes
 from tests.plan.volumes.harness import SharingHarness, web, worker
+from tests.sim.selection import sample
 
 NODES = ("w1", "w2", "w3")
 CANARY = {"io.swarmpy.canary": "50%:1m"}
@@ -218,7 +219,7 @@ OPERATIONS = (
 )
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", sample(range(SEEDS), *range(4)))
 def test_sharers_are_never_split(seed):
     scenario = Scenario(seed)
     scenario.begin()
