@@ -257,9 +257,8 @@ async def look_at_a_failed_release(page: Page) -> None:
     await page.keyboard.press("Escape")
     await row(page, "Release 1").get_by_role("button", name="Roll back to it").press("Enter")
     await expect(page.get_by_role("dialog")).to_contain_text("Nothing would change")
-    await page.get_by_role("dialog").get_by_role("button", name="Roll back").press("Enter")
-    await expect(page.get_by_role("status")).to_contain_text("Nothing changed")
-    await page.get_by_role("button", name="Dismiss").press("Enter")
+    await expect(page.get_by_role("dialog").get_by_role("button", name="Roll back")).to_be_disabled()
+    await page.keyboard.press("Escape")
     await expect(region(page, "Releases and snapshots")).to_contain_text("The data before release 2")
     await look(page, "stack")
 
