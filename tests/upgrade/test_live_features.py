@@ -1,4 +1,6 @@
-"""A cluster of the previous release with routes, a canary, users, snapshots and WireGuard is upgraded live."""
+"""A cluster of the previous release is upgraded live, with routes, a floating address, a canary, users, the
+dashboard, snapshots, its history and WireGuard.
+"""
 
 import os
 
@@ -15,7 +17,13 @@ from tests.upgrade import outputs, release
 from tests.upgrade.release import wait_version
 from tests.webhook import serving
 
-pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.restic, pytest.mark.wireguard]
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.full,
+    pytest.mark.restic,
+    pytest.mark.wireguard,
+    pytest.mark.keepalived,
+]
 
 
 @pytest.fixture
@@ -64,13 +72,15 @@ def test_the_features_work_during_an_upgrade_and_after_it(lab, old, hook):
     old.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
     release.use_features_of_0_3(old, hook, release.LATEST)
     release.use_features_of_0_2(old)
+    release.use_features_of_0_5(old)
+    session = release.sign_in(old)
     old.swarmpy("exec", "notes", "sh", "-c", "echo later >/data/file")
     wait_served(old)
     wait_for_paths(old)
     (root := lab.folder / "root.pem").write_text(outputs.get(old, "/swarmpy/v1/internal-ca")["Certificate"])
 
     def containers():
-        services = ("shop_web", "notes", "db")
+        services = ("shop_web", "notes", "db", "wiki")
         return {(name, one): cluster.container_ids(one, name) for name in names for one in services}
 
     def check_features(node):
@@ -80,11 +90,17 @@ def test_the_features_work_during_an_upgrade_and_after_it(lab, old, hook):
         for client in (old, cluster):
             assert as_deployer(client, "service", "ls", "--format", "{{.Name}}") == "shop_web\n"
         wait_for_paths(cluster)
+        if node in cluster.managers:
+            wait_until(
+                lambda: release.ask_dashboard(cluster, node, "routes", session), 60, "ann is signed in"
+            )
+        assert "Stalled" not in cluster.swarmpy("node", "ls").stdout
 
     check_features("w1")
     running = containers()
     api, cli = outputs.of_api(old), outputs.of_cli(old)
-    targets = (f"{lab.node(name).address}:80" for name in names)
+    addresses = [lab.floating_address, *(lab.node(name).address for name in names)]
+    targets = (f"{address}:80" for address in addresses)
     with traffic(cluster, *targets, rate=10, host="shop.test") as load:
         for name in names:
             cluster.kill(name, "daemon")
@@ -104,6 +120,8 @@ def test_the_features_work_during_an_upgrade_and_after_it(lab, old, hook):
         wait_until(lambda: new_answers(cluster, "w1") == 0, 30, "the first release is back")
     load.assert_no_failures(min_requests=100)
 
+    assert "started version 1" in cluster.swarmpy("service", "logs", "--grep", "started", "wiki").stdout
+    assert f"update to {WEB_2}" in cluster.swarmpy("explain", "--since", "1h").stdout
     cluster.swarmpy("snapshot", "restore", "--overwrite", "notes", seconds=200)
     assert cluster.swarmpy("exec", "notes", "cat", "/data/file").stdout == "saved\n"
     cluster.swarmpy("snapshot", "create", seconds=240)

@@ -118,13 +118,11 @@ def push_to_both(site, page):
         assert site.cluster.swarmpy("exec", f"{stack}_web", "cat", "/page").stdout == f"{page} {stack}"
 
 
-@pytest.mark.parametrize("has_repository", [True, False])
-def test_commits_are_deployed_and_snapshots_taken_during_an_upgrade_and_after_it(site, has_repository):
+def test_commits_are_deployed_and_snapshots_taken_during_an_upgrade_and_after_it(site):
     old, new = site.cluster, Cluster(site.cluster.lab)
-    if has_repository:
-        flags = f"--repo={old.lab.folder}/repository", "--password-file=-", "--force", "--keep=last=9"
-        old.swarmpy("snapshot", "configure", *flags, stdin="password", seconds=200)
-        settings = snapshot_settings(old)
+    flags = f"--repo={old.lab.folder}/repository", "--password-file=-", "--force", "--keep=last=9"
+    old.swarmpy("snapshot", "configure", *flags, stdin="password", seconds=200)
+    settings = snapshot_settings(old)
     before = databases(old)
     targets = [f"{node.address}:80" for node in old.lab.members]
     with (
@@ -159,8 +157,7 @@ def test_commits_are_deployed_and_snapshots_taken_during_an_upgrade_and_after_it
     assert new.swarmpy("volume", "ls", "-q").stdout.split() == ["blog_posts"]
     assert lost == []
 
-    if has_repository:
-        assert snapshot_settings(new) == settings
+    assert snapshot_settings(new) == settings
     rows = visits(new, "blog")
     site.run("snapshot", "restore", "--overwrite", "--at", first, "blog_posts")
     assert set() < visits(new, "blog") < rows

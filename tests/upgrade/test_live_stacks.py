@@ -157,6 +157,7 @@ def set_up(old, prefix):
     for service, routes in BY_HAND.items():
         run(old, "service", "update", "-q", *(f"--route-add={route}" for route in routes), service)
     run(old, "service", "scale", "blog_worker=0")
+    run(old, "stack", "clone", "--route=web=staging.test,tls=off", "docs", "staging")
     return token
 
 
@@ -229,6 +230,7 @@ def test_an_upgrade_and_unchanged_files_change_nothing_and_every_way_back_works(
         for client in clients:
             client.assert_no_failures(min_requests=20)
         assert "hand.test" in run(new, "stack", "settings", "shop")
+        assert "is a clone of docs" in run(new, "explain", "staging_web")
         run(new, "status")
 
         check_ways_back(new, as_deployer(lab, token), snapshots)

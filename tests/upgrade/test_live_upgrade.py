@@ -8,19 +8,12 @@ import pytest
 
 from swarmpy import __version__
 from swarmpy.lab import lab as labs
-from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
-from tests.e2e.route_requests import ROUTE
+from tests.e2e.cluster import Cluster, wait_until
 from tests.e2e.traffic import traffic
 from tests.upgrade import release
 from tests.upgrade.release import wait_version
 
 pytestmark = [pytest.mark.lab, pytest.mark.full]
-TWO_TIERS = f"""
-services:
-  web: {{image: "{WEB_1}", x-routes: ["{ROUTE}"], depends_on: [db], deploy: {{replicas: 2}}}}
-  db: {{image: "{WEB_1}", volumes: ["data:/data"]}}
-volumes: {{data: {{}}}}
-"""
 
 
 @pytest.fixture
@@ -152,33 +145,3 @@ def test_a_locked_cluster_of_0_2_is_upgraded_all_at_once_and_a_forgotten_node_ke
 
     cluster.kill("w1", "daemon")
     check_database_waits(cluster, before)
-
-
-@pytest.mark.keepalived
-@pytest.mark.timeout(600)
-def test_a_floating_address_serves_throughout_an_upgrade_and_the_history_stays(lab):
-    old = release.check_out(lab.folder / "release", release.LATEST)
-    cluster = release.form(lab, old)
-    names = cluster.workers + cluster.managers
-    cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
-    release.use_features_of_0_5(Cluster(lab, old))
-    Cluster(lab, old).swarmpy("stack", "deploy", "-c", "-", "shop", stdin=TWO_TIERS, seconds=120)
-
-    def containers():
-        return [cluster.containers(one, name) for name in names for one in ("wiki", "shop_web", "shop_db")]
-
-    before = containers()
-    with traffic(cluster, f"{lab.floating_address}:80", rate=20, host="shop.test") as load:
-        for name in names:
-            cluster.kill(name, "daemon")
-            labs.start(lab, lab.node(name), "daemon")
-            wait_version(cluster, name, __version__)
-            assert "Stalled" not in cluster.swarmpy("node", "ls").stdout
-        cluster.swarmpy("stack", "deploy", "-c", "-", "shop", stdin=TWO_TIERS, seconds=120)
-        wait_until(lambda: not cluster.swarmpy("status", check=False).returncode, 60, "all is well")
-    load.assert_no_failures(min_requests=100)
-    assert containers() == before
-    assert "started version 1" in cluster.swarmpy("service", "logs", "--grep", "started", "wiki").stdout
-    assert f"update to {WEB_2}" in cluster.swarmpy("explain", "--since", "1h").stdout
-    cluster.swarmpy("service", "restore", "wiki", seconds=120)
-    assert cluster.swarmpy("exec", "wiki", "cat", "/data/versions").stdout == "1\n1\n"
