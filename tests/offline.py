@@ -3,16 +3,14 @@
 The images keep both folders in /var/cache, and configure pip and the installer to use them.
 """
 
-import re
 import runpy
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
-from packaging.requirements import Requirement
-
 from tests.conventions import ROOT
-from tests.upgrade.release import COMMITS, LATEST
+from tests.upgrade.release import LATEST, check_out
 
 BOOTSTRAP = ROOT / "deploy/private_python.py"
 LOCK = ROOT / "requirements.lock"
@@ -27,29 +25,26 @@ def recipe() -> bytes:
 
 def fill(folder: Path, distributions_python: str) -> None:
     """Create `wheels` and `conda` in the folder. Raises CalledProcessError."""
-    subprocess.run([sys.executable, BOOTSTRAP, "download", folder / "conda"], check=True)
-    wheels = folder / "wheels"
-    build = (*_PIP, "wheel", "--use-pep517", "--wheel-dir", wheels)
-    subprocess.run([*build, "--require-hashes", "-r", LOCK], check=True)
-    download = (*_PIP, "download", "--use-pep517", "--no-deps", "--python-version", distributions_python)
-    for pins in (client_pin(), _released_pins(distributions_python)):
-        subprocess.run([*download, "--dest", wheels, "-r", "/dev/stdin"], input=pins, text=True, check=True)
-    # The packages without a wheel are pure Python, so what is built here fits. setuptools builds swarmpy in the VM.
-    subprocess.run([*build, "--no-deps", "setuptools", *wheels.glob("*.tar.gz")], check=True)
+    with tempfile.TemporaryDirectory() as released:
+        check_out(Path(released), LATEST)
+        for tree in (ROOT, Path(released)):
+            _add_pinned(tree, folder, distributions_python)
+    # setuptools builds swarmpy in the VM.
+    build = (*_PIP, "wheel", "--use-pep517", "--wheel-dir", folder / "wheels", "--no-deps")
+    subprocess.run([*build, "setuptools"], check=True)
 
 
-def client_pin() -> str:
+def client_pin(bootstrap: Path = BOOTSTRAP) -> str:
     """Return the requirement for py-rattler."""
-    return str(runpy.run_path(str(BOOTSTRAP))["CLIENT"])
+    return str(runpy.run_path(str(bootstrap))["CLIENT"])
 
 
-def _released_pins(python: str) -> str:
-    """Return the last release's pins for that Python. pip would evaluate their markers for its own."""
-    lock = subprocess.check_output(
-        ["git", "show", f"{COMMITS[LATEST]}:requirements.lock"], cwd=ROOT, text=True
-    )
-    pins = map(Requirement, re.findall(r"^[\w.-]+==[^\\\n]+", lock, re.MULTILINE))
-    versions = {"python_version": python, "python_full_version": f"{python}.2"}
-    return "".join(
-        f"{pin.name}{pin.specifier}\n" for pin in pins if not pin.marker or pin.marker.evaluate(versions)
-    )
+def _add_pinned(tree: Path, folder: Path, distributions_python: str) -> None:
+    """Add the Python and the packages that a source tree pins."""
+    bootstrap, wheels = tree / BOOTSTRAP.relative_to(ROOT), folder / "wheels"
+    subprocess.run([sys.executable, bootstrap, "download", folder / "conda"], check=True)
+    build = (*_PIP, "wheel", "--use-pep517", "--wheel-dir", wheels)
+    subprocess.run([*build, "--require-hashes", "-r", tree / LOCK.name], check=True)
+    download = (*_PIP, "download", "--use-pep517", "--no-deps", "--python-version", distributions_python)
+    pin = client_pin(bootstrap)
+    subprocess.run([*download, "--dest", wheels, "-r", "/dev/stdin"], input=pin, text=True, check=True)

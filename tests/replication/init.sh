@@ -17,7 +17,7 @@ mount --make-rshared /
 ln -s "$MODULES" /run/uml/lib/modules
 printf '#!/bin/sh\nexec /sbin/modprobe -d /run/uml "$@"\n' >/usr/local/sbin/modprobe
 printf '#!/bin/sh\nexec /sbin/modinfo -b /run/uml "$@"\n' >/usr/local/sbin/modinfo
-# In the folder of an older swarmpy, that one runs, with its own Python.
+# In the folder of an older swarmpy, that one runs, with an older Python if it needs one.
 printf '#!/bin/sh\n[ ! -x with-old-python ] || exec ./with-old-python %s -m swarmpy "$@"\nexec %s -m swarmpy "$@"\n' \
     "$PYTHON" "$PYTHON" >/usr/local/sbin/swarmpy
 chmod 755 /usr/local/sbin/*

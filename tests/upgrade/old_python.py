@@ -1,4 +1,6 @@
-"""The environment in which released versions run: the distribution's Python, with the packages that 0.8.0 locked.
+"""The environment of the releases up to 0.8.0: the distribution's Python, with the packages that 0.8.0 locked.
+
+Later releases run on the present Python and its packages.
 
 `python -m tests.upgrade.old_python` creates it in a cache. Otherwise the first test that needs it does.
 """
@@ -12,7 +14,7 @@ from pathlib import Path
 from tests.conventions import ROOT
 
 DISTRIBUTIONS_PYTHON = "/usr/bin/python3"
-COMMIT = "2a7f093b"
+LAST_RELEASE, COMMIT = "0.8.0", "2a7f093b"
 CACHE = Path.home() / ".cache" / "swarmpy-releases"
 
 

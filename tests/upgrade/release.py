@@ -4,6 +4,8 @@
 """
 
 import io
+import json
+import runpy
 import subprocess
 import sys
 import tarfile
@@ -13,6 +15,7 @@ from pathlib import Path
 from shlex import quote
 
 from swarmpy import __version__
+from swarmpy.host.versions import major_minor
 from swarmpy.lab import cluster as lab_cluster
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import CLIENT, Lab
@@ -32,6 +35,7 @@ COMMITS = {
     "0.6.0": "cb5e606e",
     "0.7.0": "e3bab3c2",
     "0.8.0": "2a7f093b",
+    "0.9.0": "08b34f15",
 }
 LATEST = list(COMMITS)[-1]
 
@@ -53,6 +57,7 @@ BUILT_IN = {version: HERE / f"built-in-{version}.tar.gz" for version in since("0
 """A built-in repository, the agent's files, and their cluster's backup. built_in.py writes them."""
 MARK = "swarmpy-mark.json"
 STORED_ROUTE = "blog.test,tls=off,eject=false"
+DASHBOARD = "ops.test"
 SECRET_FILE = b"\x00\xffkey"
 SHOP = """
 services:
@@ -64,7 +69,7 @@ services:
     deploy: {replicas: 2, update_config: {monitor: 1s}}
 """
 WITH_OLD_PYTHON = """#!/bin/sh
-# Runs a command, with the Python of released versions in place of the present one.
+# Runs a command, with the Python of the releases up to 0.8.0 in place of the present one.
 for word; do
     shift
     if [ "$word" = {new} ]; then word={old}; fi
@@ -82,9 +87,9 @@ def passphrase(version: str) -> str:
 def check_out(directory: Path, version: str) -> tuple[str, ...]:
     """Unpack the release, and return the command prefix that makes a daemon run it."""
     root = Path(__file__).parents[2]
-    archive = subprocess.run(
-        ["git", "archive", COMMITS[version], "swarmpy", "docs"], cwd=root, check=True, capture_output=True
-    )
+    paths = ("swarmpy", "docs", "deploy", "requirements.lock")  # the package has links to the last two
+    command = ["git", "archive", COMMITS[version], *paths]
+    archive = subprocess.run(command, cwd=root, check=True, capture_output=True)
     directory.mkdir(exist_ok=True)
     subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
     return command_prefix(directory)
@@ -92,10 +97,14 @@ def check_out(directory: Path, version: str) -> tuple[str, ...]:
 
 def command_prefix(directory: Path) -> tuple[str, ...]:
     """Return the prefix that makes a command run the release in `directory`."""
+    prefix = ("env", "-C", str(directory), f"PYTHONPATH={directory}")
+    version = runpy.run_path(str(directory / "swarmpy/__init__.py"))["__version__"]
+    if major_minor(version) > major_minor(old_python.LAST_RELEASE):
+        return prefix
     script = directory / "with-old-python"
     script.write_text(WITH_OLD_PYTHON.format(new=quote(sys.executable), old=quote(str(old_python.program()))))
     script.chmod(0o755)
-    return (str(script), "env", "-C", str(directory), f"PYTHONPATH={directory}")
+    return (str(script), *prefix)
 
 
 def form(lab: Lab, release: tuple[str, ...]) -> Cluster:
@@ -188,6 +197,28 @@ def use_features_of_0_7(cluster: Cluster) -> None:
     content.write_bytes(SECRET_FILE)
     cluster.swarmpy("stack", "env", "set", "--path=key", f"--value-file={content}", "--no-deploy", "blog")
     cluster.swarmpy("swarm", "update", "--pause-repairs", "2h")
+
+
+def ask_dashboard(cluster: Cluster, node: str, path: str, credential: str, *flags: str) -> str:
+    """Return the reply to a request from outside the cluster, or "" if it fails."""
+    resolve = ("--resolve", f"{DASHBOARD}:443:{cluster.lab.node(node).address}")
+    headers = ("-H", f"Authorization: Bearer {credential}", "-H", f"Origin: https://{DASHBOARD}")
+    curl = ["curl", "-fsk", "--noproxy", "*", "-m", "20", *resolve, *headers, *flags]
+    return labs.run_on_node(cluster.lab, CLIENT, [*curl, f"https://{DASHBOARD}/api/{path}"]).stdout
+
+
+def sign_in(cluster: Cluster) -> str:
+    """Have the managers serve the dashboard, as 0.9.0 can, and return a session of the new viewer `ann`."""
+    cluster.swarmpy("swarm", "update", "--dashboard", f"{DASHBOARD},tls=internal")
+    token = cluster.swarmpy("user", "create", "ann", "--role=viewer").stdout.strip()
+    replies = []
+
+    def is_signed_in():
+        replies.append(ask_dashboard(cluster, "m1", "sign-in", token, "-d", "{}"))
+        return replies[-1]
+
+    wait_until(is_signed_in, 60, "the dashboard is served")
+    return json.loads(replies[-1])["session"]
 
 
 def with_contexts(lab: Lab, release: tuple[str, ...] = ("env",)) -> Cluster:

@@ -13,6 +13,9 @@ from swarmpy.features.checkpoints.adapter.exchange import DirectoryExchange
 from swarmpy.features.history.adapter.logs import FileLogs
 from swarmpy.features.history.adapter.records import SqliteRecords
 from swarmpy.features.history.plan.records import unpack
+from swarmpy.features.snapshots.adapter.restic import make_restic
+from swarmpy.model.objects import Repository
+from swarmpy.model.snapshots import within
 from swarmpy.model.streams.kept_logs import OUTPUT, REQUESTS, Query
 from swarmpy.model.streams.records import DAY, Event, Period, Span
 from swarmpy.model.streams.volumes import LocalVolume
@@ -54,6 +57,7 @@ def test_every_record_of_the_timeline_and_the_charts_opens(files, state, kind, c
     assert len(list(unpack(records, content))) == len(records) > 0
 
 
+@pytest.mark.parametrize("version", ["0.5.0", "0.6.0", "0.7.0", "0.8.0"], scope="module")
 async def test_the_checkpoint_on_disk_is_the_one_in_the_state(files, state):
     [checkpoint] = state.checkpoints
     assert (checkpoint.service, checkpoint.volumes, checkpoint.phase) == ("wiki", ("wiki",), "kept")
@@ -65,6 +69,19 @@ async def test_the_checkpoint_on_disk_is_the_one_in_the_state(files, state):
     record = copies.read_record(copy)
     assert (record.number, record.state) == (checkpoint.number, "complete")
     assert (copy / "_data/versions").read_text() == "1\n"
+
+
+@pytest.mark.restic
+@pytest.mark.root
+@pytest.mark.parametrize("version", since("0.9.0"), scope="module")
+async def test_the_checkpoint_in_the_repository_is_the_one_in_the_state(files, state, version):
+    [checkpoint] = state.checkpoints
+    [stored] = checkpoint.stored
+    assert (checkpoint.service, stored.name, checkpoint.phase) == ("wiki", "wiki", "kept")
+    repository = Repository(location=str(files / "repository"), password=passphrase(version))
+    restic = make_restic(files / "cache", "here")
+    await restic.restore(within(repository, stored.directory), stored.snapshot, str(files / "out"))
+    assert (files / "out/_data/versions").read_text() == "1\n"
 
 
 def test_the_agent_remembers_its_floating_address(files, state):

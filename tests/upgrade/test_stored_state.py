@@ -63,7 +63,8 @@ def check_features_of_0_4(state, stored_cluster, version):
 
 
 def check_features_of_0_6(state):
-    assert list(state.follows["blog"].settings.routes) == ["web"]
+    route = stored.of(state, "blog").routes["blog.test"]
+    assert (route.service, route.replaces, route.options["eject"]) == ("blog_web", True, ("false",))
     assert [(one.host, one.eject) for one in state.service_named("blog_web").view.routes] == [
         ("blog.test", False)
     ]
@@ -80,19 +81,23 @@ def check_features_of_0_7(state):
     assert state.cluster.repairs_paused_until > state.at
 
 
-def check_agent_files_of_0_3(disk, state, node_id):
+def check_agent_files_of_0_3(disk, state, node_id, version):
     """A file that cannot be read counts as empty, so each must be seen to have its content."""
     disks, tunnel = load_disks(disk), load_tunnel(disk)
     assert disks.threshold == 85
-    further_images = len(state.builds) + len(state.checkpoints)  # each came with a new one
-    assert len(disks.ledger.used_at) == 3 + further_images
+    if version in since("0.9.0"):
+        images = {task.view.container.image for task in state.tasks if task.node_id == node_id}
+        assert set(disks.ledger.used_at) == {image.rpartition(":")[2] for image in images}
+    else:
+        further_images = len(state.builds) + len(state.checkpoints)  # each came with a new one
+        assert len(disks.ledger.used_at) == 3 + further_images
     assert (len(tunnel.keys), tunnel.config.settings) == (1, state.cluster.wireguard)
     assert [peer.node_id for peer in tunnel.config.peers] == [
         one.id for one in state.nodes if one.id != node_id
     ]
 
 
-def check_settings_change_no_spec(state):
+def check_settings_change_no_spec(state, version):
     """Deploying what each stack's release declares, with the migrated settings, gives what runs."""
     for stack in {history.stack_of(one) for one in state.services} - {""}:
         settings = stored.of(state, stack)
@@ -103,11 +108,11 @@ def check_settings_change_no_spec(state):
             assert specs.comparable(applied[name]) == specs.comparable(text)
     if "blog" in state.follows:
         routed = stored.routed(stored.of(state, "blog"))
-        assert set(routed.values()) == set(state.follows["blog"].settings.routes)
+        assert set(routed.values()) == ({"web"} if version in since("0.6.0") else set())
 
 
-def check_upgrade_changes_no_task(state):
-    check_settings_change_no_spec(state)
+def check_upgrade_changes_no_task(state, version):
+    check_settings_change_no_spec(state, version)
     stage = PlanHarness()
     stage.state, stage.now = state, state.at
     upgraded = {"feature_level": levels.FEATURE_LEVEL, "swarmpy_version": levels.VERSION}
@@ -150,6 +155,7 @@ def test_a_backup_opens(version):
         ("0.6.0", 5, 14),
         ("0.7.0", 6, 14),
         ("0.8.0", 7, 14),
+        ("0.9.0", 8, 14),
     ],
 )
 async def test_a_state_directory_loads(tmp_path, version, level, tasks):
@@ -192,7 +198,7 @@ async def test_a_state_directory_loads(tmp_path, version, level, tasks):
         check_features_of_0_2(state)
     if level > 1:
         check_features_of_0_3(state, version)
-        check_agent_files_of_0_3(disk, state, member.node_id)
+        check_agent_files_of_0_3(disk, state, member.node_id, version)
     if level > 2:
         check_features_of_0_4(state, stored_cluster, version)
     if level > 4:
@@ -200,4 +206,4 @@ async def test_a_state_directory_loads(tmp_path, version, level, tasks):
     if level > 5:
         check_features_of_0_7(state)
     assert check(state) == []
-    check_upgrade_changes_no_task(state)
+    check_upgrade_changes_no_task(state, version)
