@@ -2,7 +2,9 @@
 
 import asyncio
 import functools
+import json
 import subprocess
+import sys
 
 import pytest
 from msgspec.structs import replace
@@ -29,6 +31,19 @@ from tests.upgrade import earlier_defaults, release
 
 __all__ = ["rig"]  # a fixture
 
+AS_LEADER = """
+import json, sys
+from swarmpy.model.commands import UpdateService
+from swarmpy.plan.admission.admit import admit
+from swarmpy.state import serialization
+
+image, texts = json.load(sys.stdin)
+state = serialization.load(bytes.fromhex(image))
+for key, text in texts.items():
+    command = UpdateService(service=key, version=state.services[key].version, spec=text)
+    state = state.with_changes(admit(state.at, state, command, {})[0])
+print(serialization.save(state).hex())
+"""
 STACKS = ("ours", "theirs")
 
 
@@ -160,3 +175,16 @@ async def test_the_listed_commands_end_the_settings(rig, run, tmp_path):
     await run(*earlier_defaults.deployment(tmp_path, "ours"), "-d", "--read-as-compose")
     assert behaviour(rig.control.current, "ours") == ("read-only", "PASSWORD=quoted", "Asia/Tokyo")
     assert len((await run("stack", "settings", "ours")).splitlines()) == 1
+
+
+def test_a_leader_of_0_9_0_may_deploy_the_unchanged_file_in_between(tmp_path):
+    stored = stored_state()
+    state = convert(stored).state
+    given = json.dumps([serialization.save(state).hex(), {one.id: one.spec for one in stored.services}])
+    command = [*release.check_out(tmp_path, "0.9.0"), sys.executable, "-c", AS_LEADER]
+    after = serialization.load(bytes.fromhex(subprocess.check_output(command, input=given, text=True)))
+    assert not any(TIMEZONE.label in one.spec or SOCKET.label in one.spec for one in after.services)
+    converted = convert(after).state
+    for old in state.services:
+        new = converted.services[old.id]
+        assert (new.view, new.spec_version, new.runs) == (old.view, old.spec_version, old.runs)
