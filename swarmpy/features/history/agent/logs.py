@@ -177,7 +177,8 @@ class LogRecorder(AgentPart):
             self._applied = settings
         if settings.limit and state.tasks_complete and state.task_sandboxes is not None:
             await self._logs.record_output(self._engine_root, self._containers())
-            self._recorded.set()
+            if self._other_managers():
+                self._recorded.set()
 
     async def _record_requests(self) -> None:
         if self._applied is not None and self._applied.limit:
