@@ -91,6 +91,8 @@ def test_operations_end_and_name_the_node(site, tmp_path):
         os.kill(engine, signal.SIGCONT)
 
     def has_caught_up():
-        return [(task["Node"], task["Image"]) for task in cluster.tasks("db")] == [("m1", WEB_2)]
+        return [(task["Node"], task["Image"]) for task in cluster.tasks("db")] == [("m1", WEB_1)]
 
-    wait_until(has_caught_up, 120, "the drain and the update have finished")
+    wait_until(has_caught_up, 120, "the drain has finished, and the refused update has changed nothing")
+    site.run(*commands[0].split())
+    assert [(task["Node"], task["Image"]) for task in cluster.tasks("db")] == [("m1", WEB_2)]

@@ -10,6 +10,7 @@ from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.objects import Repository, Snapshot, Volume, VolumeSnapshot
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import FREEZE, UNCHANGED
+from swarmpy.plan.nodes import sickness
 from swarmpy.plan.volumes.binds import pinned_sources
 from swarmpy.plan.volumes.lineage import predecessors
 from swarmpy.plan.volumes.mounts import is_local, node_name
@@ -105,7 +106,10 @@ def failures(run: Snapshot) -> dict[Key, str]:
 
 
 def without_snapshot(state: ClusterState, key: Key, reason: str) -> str:
-    """Say why a volume gets no snapshot before its data changes."""
+    """Say why a volume gets no snapshot before its data changes, with the problem that its node reports."""
+    problem = sickness.describe(state.nodes.get(key[1]))
+    if problem and problem not in reason:
+        reason = f"{reason}; {problem}"
     return f"no snapshot was taken of {key[0]} on node {node_name(state, key[1])}: {reason}"
 
 

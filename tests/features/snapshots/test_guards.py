@@ -346,6 +346,17 @@ def test_a_volume_that_cannot_be_stored_does_not_keep_its_companion_from_being_s
     run(shop, scenario)
 
 
+def test_a_release_that_a_sick_node_holds_up_names_its_problem(shop):
+    async def scenario():
+        shop.monkeypatch.setattr(SimLiveVolumes, "update_copy", lambda *_: asyncio.sleep(70))
+        shop.box("w1").dockerd.hang()
+        with pytest.raises(FailedPrecondition) as refusal:
+            await shop.release("shop_job", job=True)
+        assert str(refusal.value).count("node w1 reports a problem") == 1
+
+    run(shop, scenario)
+
+
 def test_a_copy_that_takes_too_long_is_given_up(shop):
     async def scenario():
         shop.monkeypatch.setattr(SimLiveVolumes, "update_copy", lambda *_: asyncio.sleep(70))
