@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Callable
 
 from swarmpy import __version__
-from swarmpy.migrations.state import Converted, advance, convert
 from swarmpy.model import codec
 from swarmpy.ports import SnapshotData, UnreadableEntryError
 from swarmpy.state.changes import Batch, Change
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.serialization import load, save
+lazy from swarmpy.migrations.state import Converted, advance, convert
 
 NEWER_VERSION_HINT = f"it was written by a newer swarmpy than {__version__}; upgrade this node"
 
