@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+from functools import cache
 from types import SimpleNamespace
 
 import pytest
@@ -23,7 +24,7 @@ from swarmpy.streams import backup_file
 from tests.upgrade.release import BACKUPS, OTHER_FILES, STATES, passphrase, since
 
 
-@pytest.fixture(scope="module", params=since("0.5.0"))
+@pytest.fixture(params=since("0.5.0"))
 def version(request):
     return request.param
 
@@ -35,8 +36,13 @@ def files(tmp_path, version):
     return tmp_path
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def state(version):
+    return stored_state(version)
+
+
+@cache
+def stored_state(version):
     return backup_file.read(BACKUPS[version].read_bytes(), passphrase(version)).state
 
 
@@ -57,7 +63,7 @@ def test_every_record_of_the_timeline_and_the_charts_opens(files, state, kind, c
     assert len(list(unpack(records, content))) == len(records) > 0
 
 
-@pytest.mark.parametrize("version", ["0.5.0", "0.6.0", "0.7.0", "0.8.0"], scope="module")
+@pytest.mark.parametrize("version", ["0.5.0", "0.6.0", "0.7.0", "0.8.0"])
 async def test_the_checkpoint_on_disk_is_the_one_in_the_state(files, state):
     [checkpoint] = state.checkpoints
     assert (checkpoint.service, checkpoint.volumes, checkpoint.phase) == ("wiki", ("wiki",), "kept")
@@ -73,7 +79,7 @@ async def test_the_checkpoint_on_disk_is_the_one_in_the_state(files, state):
 
 @pytest.mark.restic
 @pytest.mark.root
-@pytest.mark.parametrize("version", since("0.9.0"), scope="module")
+@pytest.mark.parametrize("version", since("0.9.0"))
 async def test_the_checkpoint_in_the_repository_is_the_one_in_the_state(files, state, version):
     [checkpoint] = state.checkpoints
     [stored] = checkpoint.stored
