@@ -90,9 +90,11 @@ def test_operations_end_and_name_the_node(site, tmp_path):
     finally:
         os.kill(engine, signal.SIGCONT)
 
-    def has_caught_up():
-        return [(task["Node"], task["Image"]) for task in cluster.tasks("db")] == [("m1", WEB_1)]
+    def running():
+        return [(task["Node"], task["Image"].partition("@")[0]) for task in cluster.tasks("db")]
 
-    wait_until(has_caught_up, 120, "the drain has finished, and the refused update has changed nothing")
+    wait_until(
+        lambda: running() == [("m1", WEB_1)], 120, "the drain has finished, without the refused update"
+    )
     site.run(*commands[0].split())
-    assert [(task["Node"], task["Image"]) for task in cluster.tasks("db")] == [("m1", WEB_2)]
+    assert running() == [("m1", WEB_2)]
