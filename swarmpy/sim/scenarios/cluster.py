@@ -62,9 +62,9 @@ PLANNER_YIELD_RATE = 0.3
 SHORT_LOG_RATE = 0.25
 """Fraction of runs with a log so short that a manager needs a snapshot after 1 to 2 s offline."""
 CONVERGENCE_TIMEOUT = 90.0
-UNHEALTHY_ROLLBACK_TIMEOUT = 900.0
-"""A rollback may give each of its slots two minutes to pass the health check."""
 """Virtual seconds after the last fault within which the cluster must converge."""
+UNHEALTHY_START_TIMEOUT = 900.0
+"""The same while a new task fails its health check. For each slot, a rollback waits two minutes, and a drain five."""
 FEATURE_SHORTCUTS: list[Patch] = [
     (execution, "MAX_STEPS", 1),  # a release of two services then takes two Raft log entries
     (backup_file, "write", lambda *_: b""),  # scrypt would take longer than the rest of the run
@@ -406,8 +406,8 @@ class ClusterScenario:
                 sim.trace.emit("operator", "cluster converged")
                 return
             failure = found
-            if found[0] == "update-ends" and any(state.unhealthy_tasks()):
-                timeout = UNHEALTHY_ROLLBACK_TIMEOUT
+            if found[0] in ("update-ends", "drained-empty") and any(state.unhealthy_tasks()):
+                timeout = UNHEALTHY_START_TIMEOUT
         sim.report_violation(failure[0], f"{timeout:g} s after the last fault: {failure[1]}")
 
     def _check_converged(self, state: ClusterState) -> Iterator[CheckFailure]:

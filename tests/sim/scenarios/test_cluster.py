@@ -60,6 +60,12 @@ def test_lost_observation_is_retried() -> None:
     assert run_seed("cluster", 0, faults=["bridge", "loss", "resets"], features=()).violation is None
 
 
+@pytest.mark.full
+def test_a_drain_ends_although_no_replacement_becomes_healthy() -> None:
+    """The first move waits two minutes for its replacement's health check, and the next move waits for it."""
+    assert run_seed("cluster", 151000647).violation is None
+
+
 def test_kill_during_request_is_not_a_crash() -> None:
     """Regression: a node killed while leaving was reported as having crashed."""
     stage = Simulation(1)
