@@ -6,6 +6,7 @@ import pty
 import re
 import shlex
 import subprocess
+import time
 
 import pytest
 
@@ -107,14 +108,20 @@ def test_the_middle_gives_way_and_a_volume_that_cannot_fit_is_a_problem():
     def kept():
         return cluster.swarmpy("snapshot", "ls", "--format={{.ID}} {{.Status}}").stdout
 
+    def change_and_snapshot():
+        fill(cluster, "db", 7)
+        return snapshot(cluster)
+
     with new_lab("order", workers=0) as cluster:
         move_to_small_disk(cluster, "m1", DISK)
         start(cluster, "db", "m1")
         try:
-            taken = []
-            for _ in range(4):
-                fill(cluster, "db", 7)
-                taken.append(snapshot(cluster))
+            began = time.monotonic()
+            taken = [change_and_snapshot(), change_and_snapshot()]
+            first_gap = time.monotonic() - began
+            taken.append(change_and_snapshot())
+            time.sleep(first_gap)  # the snapshot that leaves the smallest gap goes, which must be the second
+            taken.append(change_and_snapshot())
             assert [f"{key} complete" in kept() for key in taken] == [True, False, True, True]
 
             start(cluster, "huge", "m1", "--snapshot-command=true")
