@@ -95,13 +95,14 @@ def test_a_deleted_upload_returns_and_no_link_is_followed(blog):
 
 
 def test_a_clone_has_its_own_url_and_data(blog):
+    blog.set_title("Live")
     user, password = re.search(r"need the user (\w+) .*:\s+(\S+)", blog.sh(CLONE)).groups()
     staging = wordpress.Site(blog.cluster, "staging", "https://staging.test", ("-u", f"{user}:{password}"))
     blog.sh(CHANGE_URL)
-    staging.wait_for_title("Evening")
+    staging.wait_for_title("Live")
     assert "//blog.test" not in staging.get()
     staging.set_title("Rehearsal")
-    blog.wait_for_title("Evening")
+    blog.wait_for_title("Live")
     blog.sh("swarmpy stack rm staging")
 
 
