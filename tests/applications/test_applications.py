@@ -15,13 +15,9 @@ from tests.e2e.cluster import Cluster, wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.applications, pytest.mark.timeout(600)]
 
-PLANS = {
-    "releases": "good,migration,crash,errors,write_errors,atomic",
-    "one-replica": "slow,rollback,drain",
-    "three-replicas": "scale,crash,write_errors,slow,rollback,drain",
-}
-if "SWARMPY_STEPS" in os.environ:
-    PLANS = {"chosen": os.environ["SWARMPY_STEPS"]}
+ONE_REPLICA = "good,migration,crash,errors,write_errors,atomic,slow,rollback,drain"
+THREE_REPLICAS = "scale,crash,write_errors,slow,rollback,drain"
+PLAN = os.environ.get("SWARMPY_STEPS", f"{ONE_REPLICA},{THREE_REPLICAS}")
 
 
 def test_django_survives_a_migration_and_a_crash(cluster: Cluster, tmp_path: Path) -> None:
@@ -41,16 +37,12 @@ def remove_volume(cluster: Cluster, name: str) -> None:
     wait_until(lambda: cluster.swarmpy(*command, check=False).returncode == 0, 30, f"{name} is removed")
 
 
-@pytest.mark.parametrize("plan", PLANS)
+@pytest.mark.timeout(1500)
 @pytest.mark.parametrize("application", catalog.ALL, ids=lambda application: application.name)
 def test_no_request_fails(
-    three_nodes: Cluster,
-    application: catalog.Application,
-    plan: str,
-    tmp_path: Path,
-    subtests: pytest.Subtests,
+    three_nodes: Cluster, application: catalog.Application, tmp_path: Path, subtests: pytest.Subtests
 ) -> None:
-    steps = [STEPS[name] for name in PLANS[plan].split(",")]
+    steps = [STEPS[name] for name in PLAN.split(",")]
     with deployed(three_nodes, application, tmp_path) as deployment:
         for step in steps:
             with subtests.test(step.__name__), deployment.step(step.__name__):
