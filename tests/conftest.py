@@ -7,6 +7,7 @@ import pytest
 
 pytest_plugins = [
     "pytester",
+    "tests.plugins.alone",
     "tests.plugins.cluster",
     "tests.plugins.debian13",
     "tests.plugins.event_loops",

@@ -20,6 +20,7 @@ __all__ = ["site"]
 
 pytestmark = [
     pytest.mark.lab,
+    pytest.mark.alone,
     pytest.mark.full,
     pytest.mark.ssh,
     pytest.mark.applications,

@@ -7,7 +7,13 @@ import pytest
 from tests.applications import base_images, spike
 from tests.e2e.cluster import Cluster
 
-pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.applications, pytest.mark.timeout(1200)]
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.alone,
+    pytest.mark.full,
+    pytest.mark.applications,
+    pytest.mark.timeout(1200),
+]
 NGINX_PORT = 8088
 
 

@@ -66,7 +66,8 @@ class DurationRecorder:
         self._seconds: Counter[str] = Counter()
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        self._seconds[_file_of(report.nodeid)] += report.duration
+        labs = 2 if "alone" in report.keywords else 1  # the other lab waits for such a case
+        self._seconds[_file_of(report.nodeid)] += labs * report.duration
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         durations = json.loads(DURATIONS.read_text()) | self._seconds

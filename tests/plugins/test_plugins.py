@@ -35,7 +35,7 @@ def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytes
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     monkeypatch.delenv("SWARMPY_KERNEL", raising=False)
     pytester.makeini(
-        "[pytest]\nasyncio_default_fixture_loop_scope = function\nmarkers =\n uml\n lab\n destructive"
+        "[pytest]\nasyncio_default_fixture_loop_scope = function\nmarkers =\n uml\n lab\n destructive\n alone"
     )
     return pytester
 
@@ -91,6 +91,37 @@ def test_a_modules_fixture_is_set_up_on_one_worker_only(project) -> None:
     project.makeconftest('pytest_plugins = ["tests.plugins.scheduling"]')
     project.makepyfile(test_it=ONE_BOOT, test_other="def test_other(): pass")
     project.runpytest_subprocess("-n", "2").assert_outcomes(passed=21)
+
+
+LABS = """
+import pathlib, time, pytest
+
+pytestmark = pytest.mark.lab
+
+def others(name):
+    pathlib.Path(f"{name}.running").touch()
+    time.sleep(0.1)
+    found = [path.stem for path in pathlib.Path().glob("*.running") if path.stem != name]
+    pathlib.Path(f"{name}.running").unlink()
+    return found
+
+@pytest.mark.parametrize("case", range(20))
+def test_beside_others(case):
+    assert "alone" not in others(f"case-{case}")
+
+@pytest.mark.alone
+@pytest.mark.parametrize("case", range(3))
+def test_alone(case):
+    assert others("alone") == []
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.full
+def test_no_lab_case_runs_beside_one_that_is_marked_alone(project) -> None:
+    project.makeconftest('pytest_plugins = ["tests.plugins.alone"]')
+    project.makepyfile(test_it=LABS)
+    project.runpytest_subprocess("-n", "2").assert_outcomes(passed=23)
 
 
 PROPERTY = """
