@@ -68,7 +68,7 @@ test-full: PARTS = unit lab
 test-full: PYTEST += $(SHARD:%=--shard=%)
 test-full:
 	@$(SETUP) test
-	@$(call suite, and full and not campaign)
+	@$(call suite, and full and not campaign and not qemu)
 
 test-campaign:
 	@$(SETUP) python

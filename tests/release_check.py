@@ -71,6 +71,7 @@ STEPS = {
         (*PYTHON, "tests.features.addresses.newer_keepalived"), ("tests/features/addresses/*keepalived.py",)
     ),
     "qemu": Step((*PYTHON, "tests.qemu"), ("tests/qemu/__main__.py",)),
+    "qemu-kernel": Step((*PYTHON, "pytest", "-m", "qemu", "tests/qemu"), ("tests/qemu/test_*.py",)),
     "qemu-debian13": Step((*PYTHON, "tests.qemu", "--debian13"), ("tests/qemu/__main__.py",)),
 }
 for _shard in SHARDS:

@@ -146,7 +146,7 @@ def test_a_shard_runs_its_long_cases_with_and_without_a_lab(make):
     _, output = make("test-full", "SHARD=3")
     runs = [line for line in output.splitlines() if line.startswith("ran: python -m pytest")]
     assert [line.rpartition(" -m ")[2] for line in runs] == [
-        "not lab and full and not campaign",
-        "lab and full and not campaign",
+        "not lab and full and not campaign and not qemu",
+        "lab and full and not campaign and not qemu",
     ]
     assert all("--shard=3" in line for line in runs)
