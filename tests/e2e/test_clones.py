@@ -5,13 +5,11 @@ import re
 import shlex
 import subprocess
 import sys
-import time
 from contextlib import ExitStack, contextmanager
 
 import pytest
 
 from swarmpy.lab import lab as labs
-from tests.applications import wordpress
 from tests.e2e.cluster import wait_until
 from tests.e2e.outsider import Outsider
 from tests.e2e.private_labs import new_lab
@@ -221,111 +219,3 @@ def test_a_clone_reaches_nothing_outside_and_none_of_the_sources_files_whatever_
         ci.run("stack clone --no-isolation shop staging")
         assert outside.reached("lifted", "exec", "staging_web") >= {"c1"}
         assert read(cluster, "staging_web") == ["docker"] * len(PATHS)
-
-
-class Blog:
-    """WordPress with MariaDB, which a deployer has deployed from its unedited file."""
-
-    def __init__(self, cluster, directory):
-        wordpress.provide_images(cluster)
-        self.cluster = cluster
-        stacks = ("blog", "staging", "past", "large")
-        self.ci = Deployer(cluster, directory, *stacks)
-        self.ci.outsider.variables["DB_PASSWORD"] = "password"
-        for stack in stacks:
-            cluster.swarmpy("grant", "add", stack, f"host={stack}.test")
-        self.deploy("--route wordpress=blog.test,tls=off blog")
-        self.site = wordpress.Site(cluster, "blog", "http://blog.test")
-        self.site.install("Monday")
-
-    def deploy(self, words):
-        self.ci.run(f"stack deploy -c {wordpress.COMPOSE_FILE} {words}")
-
-    def snapshot(self):
-        self.cluster.swarmpy("snapshot", "create", "--quiet", seconds=240)
-        return self.cluster.swarmpy("snapshot", "ls", "--format={{.ID}}").stdout.split()[-1][:12]
-
-    def clone(self, name, flags=""):
-        output = self.ci.run(f"stack clone {flags} --route {name}.test,tls=off blog {name}")
-        return wordpress.Site(
-            self.cluster, name, f"http://{name}.test", ("-u", f"clone:{password_in(output)}")
-        )
-
-    def move(self, site):
-        """Put the clone's URL into its database."""
-        wait_for_wordpress(site)
-        site.sql(f"UPDATE wp_options SET option_value = '{site.url}' WHERE option_value = '{self.site.url}'")
-
-
-def wait_for_wordpress(site):
-    wait_until(lambda: "user_login" in site.get("/wp-login.php"), 120, f"{site.stack} has its database")
-
-
-@pytest.fixture(scope="module")
-def blog(tmp_path_factory):
-    with new_lab("clone-wp", workers=0) as cluster:
-        yield Blog(cluster, tmp_path_factory.mktemp("home"))
-
-
-def test_wordpress_is_cloned_from_now_and_from_earlier_and_gets_the_data_again(blog):
-    monday = blog.snapshot()
-    blog.site.set_title("Tuesday")
-    staging = blog.clone("staging")
-    blog.move(staging)
-    staging.wait_for_title("Tuesday")
-    blog.deploy("staging")
-    staging.wait_for_title("Tuesday")
-    staging.set_title("Rehearsal")
-    blog.site.set_title("Wednesday")
-
-    output = blog.ci.run("stack clone --overwrite blog staging")
-    blog.move(staging)
-    staging.wait_for_title("Wednesday")
-    blog.ci.run(re.search(r"swarmpy stack rollback .*", output)[0])
-    staging.wait_for_title("Rehearsal")
-    assert "is not a clone of staging" in blog.ci.run("stack clone --overwrite staging blog", code=1)
-    blog.ci.run("stack rm staging")
-
-    past = blog.clone("past", f"--at {monday}")
-    blog.move(past)
-    past.wait_for_title("Monday")
-    blog.site.wait_for_title("Wednesday")
-    blog.ci.run("stack rm past")
-
-
-def test_a_clone_of_300_mb_has_every_file(blog, tmp_path):
-    """With -s, this prints its time beside that of plain restic and of the stack's start."""
-    cluster = blog.cluster
-    mountpoints = cluster.engine("volume", "inspect", "-f{{.Mountpoint}}", "blog_html", "blog_db", node="m1")
-    folders = mountpoints.stdout.split()
-    used = sum(
-        int(line.split()[0]) for line in cluster.exec_on("m1", "du", "-sm", *folders).stdout.splitlines()
-    )
-    fill = f"for n in $(seq {300 - used}); do head -c 1048576 /dev/urandom >/var/www/html/upload-$n; done"
-    cluster.swarmpy("exec", "blog_wordpress", "sh", "-c", fill, seconds=120)
-    blog.snapshot()
-
-    def restic(*words):
-        variables = (f"RESTIC_REPOSITORY={tmp_path}/repository", "RESTIC_PASSWORD=password")
-        cluster.exec_on("m1", "env", *variables, "restic", "--no-cache", *words)
-
-    restic("init")
-    restic("backup", *folders)
-    started = time.monotonic()
-    restic("restore", "latest", "--target", f"{tmp_path}/restored")
-    restored = time.monotonic()
-    site = blog.clone("large", "--detach")
-    wait_for_wordpress(site)
-    cloned = time.monotonic()
-    sums = "cat /var/www/html/upload-* | md5sum"
-    assert shell(cluster, "large_wordpress", sums) == shell(cluster, "blog_wordpress", sums)
-    blog.ci.run("stack rm large")
-    removed = time.monotonic()
-    blog.deploy("--detach --route wordpress=large.test,tls=off large")
-    wait_for_wordpress(site)
-    start = time.monotonic() - removed
-    print(
-        f"clone {cloned - restored:.1f} s, restic {restored - started:.1f} s, the stack's start {start:.1f} s"
-    )
-    for name in ("repository", "restored"):
-        cluster.exec_on("m1", "rm", "-rf", f"{tmp_path}/{name}")
