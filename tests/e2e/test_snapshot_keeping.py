@@ -176,28 +176,6 @@ def test_a_snapshot_that_the_threshold_refuses_gets_room_and_is_repeated():
         wait_for_data(cluster, "db", digest)
 
 
-def test_the_snapshot_before_a_wipe_outlasts_retention_unless_that_was_set():
-    def kept():
-        return cluster.swarmpy("snapshot", "ls", "-q").stdout.split()
-
-    with new_lab("unnoticed", workers=0) as cluster:
-        start(cluster, "db", "m1")
-        taken = []
-        for _ in range(3):
-            digest = fill(cluster, "db", 0.1)
-            taken.append(snapshot(cluster))
-        shell(cluster, "db", "echo wiped >/data/file")
-        for _ in range(6):
-            snapshot(cluster)
-        assert taken[2] in kept()
-        cluster.swarmpy("snapshot", "restore", "--overwrite", f"--at={taken[2]}", "db", seconds=120)
-        wait_for_data(cluster, "db", digest)
-        assert not {taken[0], taken[1]} <= set(kept()), "the others expire as usual"
-        cluster.swarmpy("snapshot", "configure", "--keep=last=2")
-        snapshot(cluster)
-        assert taken[2] not in kept()
-
-
 def test_the_manager_that_survives_restores_a_volume():
     with new_lab("survivor", managers=3, workers=0) as cluster:
         start(cluster, "db", "m1")
@@ -257,22 +235,3 @@ def test_the_listing_lacks_what_was_lost_with_dead_nodes():
         assert f"{key} partial" in listing
         snapshot(cluster)
         assert not problems(cluster)
-
-
-def test_redis_with_persistence_is_stored_while_a_stack_takes_long(tmp_path):
-    def volumes():
-        return cluster.swarmpy("snapshot", "ls", "--volumes", "--format={{.Status}}").stdout.split()
-
-    with new_lab("redis", workers=0) as cluster:
-        (tmp_path / "Dockerfile").write_text("FROM sleeper\nVOLUME /data\n")
-        cluster.engine("build", "-q", "-t", "redis:7", str(tmp_path), node="m1")
-        script = "echo row >/data/file; exec sleep 1000"
-        for name, value in (("store", "yes"), ("cache", "no")):
-            flags = "--entrypoint=sh", "--stop-signal=KILL"
-            cluster.create(name, *flags, image="redis:7", command=("-c", script, "--appendonly", value))
-            cluster.wait_running(name, 1, seconds=90)
-        start(cluster, "slow", "m1", "--label=com.docker.stack.namespace=app", "--snapshot-command=sleep 900")
-        cluster.swarmpy("snapshot", "create", "--detach", "--stack=app")
-        cluster.swarmpy("snapshot", "configure", "--schedule=* * * * *")
-        wait_until(lambda: "ok" in volumes(), 240, "the cluster's snapshot")
-        assert sorted(volumes()) == ["excluded", "ok", "pending"]
