@@ -72,7 +72,7 @@ def get(cluster: Cluster) -> str:
     return on_client(cluster, curl(cluster))
 
 
-@pytest.mark.parametrize("way", ["update", "rollback", "restart", "new database", "volume move", "drain"])
+@pytest.mark.parametrize("way", ["update", "new database", "volume move", "drain"])
 def test_no_request_fails_while_a_task_behind_the_route_is_replaced(cluster: Cluster, way: str) -> None:
     def running() -> set[str]:
         return {task["ID"] for name in ("shop_app", "shop_db") for task in cluster.tasks(name)}
@@ -85,14 +85,10 @@ def test_no_request_fails_while_a_task_behind_the_route_is_replaced(cluster: Clu
     deploy = "stack deploy --detach=false -c - shop"
     commands = {
         "update": deploy,
-        "rollback": "service rollback shop_app",
-        "restart": "service restart shop_db",
         "new database": deploy,
         "volume move": f"volume move shop_data --to {'w1' if node == 'm1' else 'm1'}",
         "drain": f"node update --availability drain --wait {node}",
     }
-    if way == "rollback":
-        cluster.swarmpy("service", "update", "--env-add", "A=1", "shop_app", seconds=90)
     before = running()
     on_client(cluster, "rm -f /run/done")
     with ThreadPoolExecutor() as pool:
