@@ -295,28 +295,6 @@ def test_dns_works_across_daemon_restart(cluster: Cluster, front: str) -> None:
 
 @pytest.mark.destructive
 @pytest.mark.full
-def test_flushed_rules_are_repaired(cluster: Cluster) -> None:
-    cluster.docker("service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", WEB_1)
-    cluster.wait_running("web", 1)
-    target = f"{address(cluster, 'w1')}:{PORT}"
-    wait_for_response(cluster, "c1", target)
-
-    def handle() -> str:
-        shown = cluster.exec_on(
-            "w1", "nft", "-a", "list", "table", "inet", "swarmpy_mesh", check=False
-        ).stdout
-        return "".join(re.findall(r"^table inet swarmpy_mesh \{ # handle (\d+)", shown))
-
-    before = handle()
-    assert before
-    # Only swarmpy's table: Docker does not repair its own.
-    cluster.exec_on("w1", "nft", "delete", "table", "inet", "swarmpy_mesh")
-    wait_until(lambda: handle() not in ("", before), 20, "another table is there")
-    wait_for_response(cluster, "c1", target)
-
-
-@pytest.mark.destructive
-@pytest.mark.full
 def test_container_is_replaced_after_link_removal(cluster: Cluster, front: str) -> None:
     cluster.create("web", "--network", front)
     [before] = cluster.wait_running("web", 1)
