@@ -11,7 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from swarmpy.features.routes.plan.health_problems import DELAYS
 from swarmpy.lab import nodes
+from swarmpy.model.specs import SECOND
 from tests.applications import catalog, client
 from tests.applications.deployment import STACK, WEB, deployed
 from tests.features.git.lab_site import Site, site
@@ -24,10 +26,12 @@ pytestmark = [
     pytest.mark.full,
     pytest.mark.ssh,
     pytest.mark.applications,
-    pytest.mark.timeout(2400),
+    pytest.mark.timeout(1200),
 ]
 
-ROUNDS, ROUND_SECONDS = 120, 10
+ROUND_SECONDS, RESTART_ROUND = 10, 6
+ROUNDS = RESTART_ROUND + (max(DELAYS.values()) // SECOND + 60) // ROUND_SECONDS
+"""After the database's restart, an ejection has a minute to begin, and then the longest delay of a notification."""
 ABANDONED = f"/poll/{2 * client.TIMEOUT}"
 
 
@@ -53,7 +57,7 @@ def test_uneven_load_slow_pages_streams_long_polls_a_broken_url_and_a_database_r
         earlier = len(site.messages.read_text().splitlines())  # the first start may precede the database's
         for number in range(ROUNDS):
             deployment.client.visit(extra_pages(chance))
-            if number == ROUNDS // 2:
+            if number == RESTART_ROUND:
                 deployment.swarmpy("service", "update", "--force", "--detach", f"{STACK}_db")
             time.sleep(ROUND_SECONDS)
         exchanges = deployment.collect()
