@@ -1,7 +1,5 @@
 """Each kind of site survives a spike by the printed command. `pytest -s` shows its figures beside nginx's."""
 
-import itertools
-
 import pytest
 
 from tests.applications import base_images, spike
@@ -15,6 +13,15 @@ pytestmark = [
     pytest.mark.timeout(1200),
 ]
 NGINX_PORT = 8088
+KINDS = (
+    ("sync", False, 1),
+    ("sync", True, 3),
+    ("threads", False, 3),
+    ("threads", True, 1),
+    ("fpm", False, 1),
+    ("fpm", True, 3),
+)
+"""The server, whether it has a health check, and the number of entry nodes. Every pair of values occurs."""
 
 
 def start_behind_nginx(cluster: Cluster) -> spike.Site:
@@ -32,9 +39,8 @@ def start_behind_nginx(cluster: Cluster) -> spike.Site:
     return spike.Site("nginx", False, 1, NGINX_PORT)
 
 
-@pytest.mark.parametrize("entries", [1, 3])
-def test_the_printed_command_cures_a_spike(three_nodes: Cluster, entries: int) -> None:
-    sites = [spike.Site(*kind, entries) for kind in itertools.product(spike.SERVERS, (False, True))]
+def test_the_printed_command_cures_a_spike(three_nodes: Cluster) -> None:
+    sites = [spike.Site(*kind) for kind in KINDS]
     spike.start(three_nodes, sites)
     nginx = start_behind_nginx(three_nodes)
     try:
