@@ -100,7 +100,7 @@ async def test_a_node_of_1_gib_refuses_a_flood_of_uploads_but_keeps_polls_and_we
 ):
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    monkeypatch.setattr(f"{MODULE}.proxy.read_memory", lambda: Memory(1 << 30, 0, 0))
+    monkeypatch.setattr(f"{MODULE}.writer.read_memory", lambda: Memory(1 << 30, 0, 0))
     run_in_netns(site.namespace, Path("/proc/sys/net/ipv4/tcp_wmem").write_text, "4096 16384 16384")
     stalled = sockets.enter_context(site.socket())
     stalled.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)  # as if the kernel's buffers were full
