@@ -23,8 +23,10 @@ ADOPTED_START_DELAY = 1.0
 the start already, and a container that had exited by then would run twice.
 """
 DRIVER_RETRY_TIMEOUT = 30.0
-"""Seconds for which the Engine retries its network driver (this daemon), with doubling delays. A start that
-began less than this long ago adds its age to `ADOPTED_START_DELAY`.
+"""Seconds for which the Engine retries its network driver, which is this daemon."""
+DRIVER_FIRST_RETRY = 1.0
+"""Seconds before its first retry. The delays double, so the next retry is at most this long plus the start's
+age away.
 """
 CREATED_TTL = 300.0
 """Seconds after which a container that this process created, but that is not listed, is forgotten."""
@@ -87,7 +89,8 @@ class ExitTracker:
         loop = asyncio.get_running_loop()
         if one.id not in self._start_not_before:
             age = self._start_age(one.task_id)
-            delay = ADOPTED_START_DELAY + (age if 0 < age < DRIVER_RETRY_TIMEOUT else 0.0)
+            next_retry = age + DRIVER_FIRST_RETRY if 0 < age < DRIVER_RETRY_TIMEOUT else 0.0
+            delay = next_retry + ADOPTED_START_DELAY
             self._start_not_before[one.id] = loop.time() + delay
             loop.call_later(delay, self._refresh)
         return replace(one, maybe_starting=loop.time() < self._start_not_before[one.id])

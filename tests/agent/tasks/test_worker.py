@@ -333,11 +333,12 @@ def test_containers_killed_with_engine_are_reported() -> None:
     rig.run(scenario)
 
 
-@pytest.mark.parametrize(("takes", "away"), [(0.3, 0.0), (6.0, 4.0)])
+@pytest.mark.parametrize(("takes", "away"), [(0.3, 0.0), (6.0, 4.0), (7.6, 3.0)])
 def test_start_from_previous_run_is_not_repeated(takes: float, away: float) -> None:
     """A short-lived container must not run twice if the daemon is killed just after requesting its start.
 
     The longer the daemon is down, the longer the Engine may take, because it retries the network driver.
+    It does so after 1, 3 and 7 s, and the start itself takes time too.
     """
     rig = AgentRig()
     rig.dockerd.behaviours["web:1"] = Behaviour(runs_for=(0.01, 0.01))
