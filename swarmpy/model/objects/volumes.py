@@ -162,6 +162,8 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """For an old copy, the cluster time (ns) until which it was the current one; 0 if that is unknown."""
     earlier_nodes: tuple[str, ...] = ()
     """The IDs of the last nodes that had its data before a move or a restore."""
+    rejoined_from: tuple[str, ...] = ()
+    """The last IDs that its node had before it joined again. The mark has one until a task starts there."""
     dismissed: bool = False
     """Whether a user has chosen another copy since a slot last left this one."""
     missing: bool = False

@@ -14,9 +14,11 @@ from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Service, Task, Volume
 from swarmpy.model.streams.volumes import LocalVolume, Mark, MarkParams
+from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import has_same_address, is_reachable
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.affinity import affinity_of
+from swarmpy.plan.volumes.lineage import MAX_EARLIER_NODES
 from swarmpy.plan.volumes.mounts import (
     is_external,
     is_local,
@@ -174,10 +176,16 @@ class _Copies:
             for node_id in (key for key in self._found if key not in self.records):
                 if old.node_id in self.records and self._is_same_disk(old, node_id):
                     del self.records[old.node_id]
-                    self.records[node_id] = replace(old, id=self._record(node_id).id, node_id=node_id)
+                    self.records[node_id] = self._rejoined(old, node_id)
                     for key, item in self.records.items():
                         if item.moved_to == old.node_id:
                             self.records[key] = replace(item, moved_to=node_id)
+
+    def _rejoined(self, old: Volume, node_id: str) -> Volume:
+        record = replace(old, id=self._record(node_id).id, node_id=node_id)
+        if not levels.gate_is_open(self._state):
+            return record
+        return replace(record, rejoined_from=(*old.rejoined_from, old.node_id)[-MAX_EARLIER_NODES:])
 
     def _is_same_disk(self, old: Volume, node_id: str) -> bool:
         """Return whether the node is the lost node of `old`, which has joined again with its data.
@@ -191,7 +199,7 @@ class _Copies:
             return False
         if lost is not None:
             return has_same_address(lost, node)
-        return copy.mark is not None and copy.mark.node == old.node_id
+        return copy.mark is not None and copy.mark.node in (old.node_id, *old.rejoined_from)
 
     def _replay_marks(self) -> None:
         known_until = max((item.restored_from for item in self.records.values()), default=0)

@@ -12,7 +12,7 @@ from swarmpy.model.streams.volumes import LocalVolume, Mark
 from swarmpy.plan.volumes import survey, waits
 from swarmpy.plan.volumes.copies import is_superseded
 from swarmpy.plan.volumes.mounts import new_volume
-from swarmpy.state.changes import Put
+from swarmpy.state.changes import Delete, Put
 from tests.plan.harness import make_node
 from tests.plan.volumes.harness import VolumeHarness, mount, stateful
 
@@ -95,6 +95,19 @@ def test_task_follows_a_node_that_rejoined_but_not_its_clone(cluster, address, f
     cluster.put(Put(replace(again, id="node-again", status=replace(again.status, address=address))))
     cluster.settle()
     assert cluster.where() == ["again"] * follows
+
+
+@pytest.mark.parametrize(("marked_by", "follows"), [("w1", True), ("before-w1", False)])
+def test_task_follows_a_node_that_rejoins_twice_before_its_mark_is_written(cluster, marked_by, follows):
+    cluster.deploy(stateful(template={"Placement": {"Constraints": ["node.hostname==w1"]}}))
+    cluster.disks["w1"] = marked(cluster.now, "w1")
+    for old, new in (("w1", "second"), ("second", "third")):
+        cluster.put(Delete("node", f"node-{old}"))
+        cluster.settle()
+        cluster.put(Put(replace(make_node("w1"), id=f"node-{new}")))
+        cluster.settle()
+        cluster.disks["w1"] = marked(cluster.now, marked_by)
+    assert cluster.where() == ["third"] * follows
 
 
 def restored(cluster) -> int:
