@@ -86,7 +86,7 @@ def check_effects(ops: Iterable[Op], states: StatesByIndex, *, allow_rollback: b
 
     Acknowledged writes must be present, rejected writes absent, and a cas must succeed exactly when its
     expected value matches. With `allow_rollback`, an entry may hold several changes and the system may
-    restore a key's earlier value.
+    restore a key's earlier value, also right after a write in the same entry.
     """
     acked_writes: dict[tuple[str, int], list[Op]] = {}
     ambiguous = set[tuple[str, Any]]()
@@ -104,8 +104,10 @@ def check_effects(ops: Iterable[Op], states: StatesByIndex, *, allow_rollback: b
             value = new.get(key)
             writes = acked_writes.pop((key, index), [])
             past_values.add((key, old_value))
-            reason = _explain_mismatch(writes, old_value, value)
-            restored = allow_rollback and not writes and value is not None and (key, value) in past_values
+            is_earlier = allow_rollback and value not in (None, old_value) and (key, value) in past_values
+            written = writes[0].value if is_earlier and len(writes) == 1 and writes[0].matched else value
+            reason = _explain_mismatch(writes, old_value, written)
+            restored = is_earlier and not writes
             unanswered = (allow_rollback or not writes) and value != old_value and (key, value) in ambiguous
             if reason is not None and not restored and not unanswered:
                 return f"{reason}: {key} was {old_value!r} and became {value!r} at index {index}"

@@ -152,6 +152,18 @@ def test_indexed_histories() -> None:
     assert "was observed by" in str(check_indexed([one, two, hasty], states))
 
 
+@pytest.mark.parametrize(("result", "is_accepted"), [("a", True), ("b", False), ("x", False)])
+def test_a_write_may_be_rolled_back_in_its_own_entry(result: str, is_accepted: bool) -> None:
+    ops = [
+        Op(0, "write", "k", 0, 1, value="a", ok=True, index=1),
+        Op(0, "write", "k", 2, 3, value="b", ok=True, index=2),
+        Op(0, "cas", "k", 4, 5, expected="b", value="c", ok=True, index=3),
+    ]
+    states = {0: {}, 1: {"k": "a"}, 2: {"k": "b"}, 3: {"k": result}}
+    assert (check_effects(ops, states, allow_rollback=True) is None) == is_accepted
+    assert check_effects(ops, states) is not None
+
+
 @pytest.mark.parametrize(("then", "judged"), [("2", None), ("3", "wrong result|no effect")])
 def test_write_overwritten_in_same_entry_is_accepted(then: str, judged: str | None) -> None:
     """Both writes were retried and report the second response's index. No state shows the first value."""
