@@ -4,6 +4,7 @@ import io
 import os
 import shutil
 import tarfile
+import zlib
 
 import pytest
 from msgspec.structs import replace
@@ -29,6 +30,7 @@ from tests.restic_servers import path_repository
 pytestmark = [pytest.mark.restic, pytest.mark.full]
 
 DAY = 86400 * SECOND
+SPEC = zlib.compress(b"{}")
 VOLUME = SavedVolume(name="db", node_id="n", node_name="n", restic_id="0" * 64, snapshot_id="", taken_at=0)
 
 
@@ -44,7 +46,7 @@ async def test_state_and_images_in_use_return(tmp_path):
     unused = replace(other, id="e" * 64)
     lost = replace(used, id="f" * 64, name="lost")
     uses = (
-        ReleaseSpec(id=image.id, stack="s", kind="service", name="web", data=b"", pushed_image=image.id)
+        ReleaseSpec(id=image.id, stack="s", kind="service", name="web", data=SPEC, pushed_image=image.id)
         for image in (used, lost)
     )
     state = ClusterState().with_changes(list(map(Put, (Cluster(id="c"), used, unused, lost, *uses))), 1, 1)
@@ -92,7 +94,7 @@ async def test_images_are_stored_at_low_priority(tmp_path, monkeypatch):
     await restic.init(repository)
     store = FileBlobStore(tmp_path / "leader")
     image = unpack(io.BytesIO(export()), store)
-    use = ReleaseSpec(id=image.id, stack="s", kind="service", name="web", data=b"", pushed_image=image.id)
+    use = ReleaseSpec(id=image.id, stack="s", kind="service", name="web", data=SPEC, pushed_image=image.id)
     state = ClusterState().with_changes(list(map(Put, (Cluster(id="c"), image, use))), 1, 1)
     log = tmp_path / "runs"
     write_script(tmp_path / "bin/restic", f'echo "$(nice) $*" >>{log}; exec {shutil.which("restic")} "$@"')
