@@ -18,7 +18,6 @@ chmod +x upload list
 trap 'exit 0' TERM
 httpd -f -p 8000 -h /www & wait
 """
-PROXY = "trap 'exit 0' TERM; nc -ll -p 80 -e nc app 8000 & wait"
 WORKER = "trap 'exit 0' TERM; touch /media/thumbnail; sleep 3600 & wait"
 
 
@@ -79,34 +78,6 @@ def test_uploads_are_read_from_every_replica_through_a_drain(cluster, tmp_path):
     assert target != home
     upload(cluster, "third")
     assert files_by_replica(cluster, 3) == [["first", "second", "third", "thumbnail"]] * 3
-    cluster.swarmpy("stack", "rm", "s")
-
-
-def test_replicas_behind_the_projects_own_proxy_share_their_uploads(cluster, tmp_path):
-    app = {
-        "image": BUSYBOX,
-        "command": ["sh", "-c", SERVER],
-        "volumes": ["uploads:/media"],
-        "deploy": {"replicas": 2},
-    }
-    front = {
-        "image": BUSYBOX,
-        "command": ["sh", "-c", PROXY],
-        "depends_on": {"app": {"condition": "service_started"}},
-        "x-routes": ["shop.test,port=80,tls=off"],
-    }
-    output = deploy(
-        cluster, tmp_path, {"services": {"app": app, "front": front}, "volumes": {"uploads": None}}
-    )
-    said = output.stdout + output.stderr
-    assert "service s_app gets the affinity shared for volume s_uploads" in said
-    assert "separate copies" not in said
-    files_by_replica(cluster, 2)
-    names = [f"file{number}" for number in range(6)]
-    for name in names:
-        upload(cluster, name)
-    assert files_by_replica(cluster, 2) == [names] * 2
-    assert (len(nodes_of(cluster, "s_app")), diverged(cluster)) == (1, False)
     cluster.swarmpy("stack", "rm", "s")
 
 

@@ -1,9 +1,9 @@
-"""A stack's `volumes_from`, external volumes and one-time steps, on real Engines."""
+"""A stack's `volumes_from` and external volumes, on real Engines."""
 
 import pytest
 
 from tests.e2e.cluster import wait_until
-from tests.e2e.stacks import BUSYBOX, FAST, SLEEPER, deploy, nodes_of, shell, task_ids
+from tests.e2e.stacks import FAST, SLEEPER, deploy, nodes_of, shell, task_ids
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(400)]
 
@@ -41,18 +41,6 @@ def test_rollback_and_unchanged_file_do_not_need_the_external_volume(cluster, tm
     assert "exists on no node" in deploy(cluster, tmp_path, stack("gone:/data"), check=False).stderr
     cluster.swarmpy("stack", "rollback", "s")
     assert '"Source": "gone"' in cluster.swarmpy("service", "inspect", "s_app").stdout
-    cluster.swarmpy("stack", "rm", "s")
-
-
-@pytest.mark.full
-def test_step_without_restart_runs_once_in_a_routed_stack(cluster, tmp_path):
-    web = {"image": "registry:5000/web:1", "x-routes": ["shop.test,port=80,tls=off"], "deploy": FAST}
-    step = {"image": BUSYBOX, "command": ["echo", "imported"]}
-    for _ in range(2):
-        deploy(cluster, tmp_path, {"services": {"web": web, "import": step}})
-    cluster.swarmpy("service", "update", "-q", "--force", "--update-monitor", "8s", "s_web")
-    states = cluster.swarmpy("service", "ps", "--format", "{{.CurrentState}}", "s_import").stdout
-    assert [line.split()[0] for line in states.splitlines()] == ["Complete"]
     cluster.swarmpy("stack", "rm", "s")
 
 

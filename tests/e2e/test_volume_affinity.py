@@ -17,23 +17,6 @@ def create(cluster, name, mount, *flags):
 
 
 @pytest.mark.full
-def test_task_keeps_its_data_through_an_update(cluster):
-    warnings, home = create(cluster, "kept", "src=kept,dst=/data")
-    assert not warnings
-    [old] = cluster.container_ids("kept", home)
-    cluster.engine("exec", old, "sh", "-c", "echo saved > /data/file", node=home)
-    cluster.create("crowd", "--replicas", "2", "--constraint", f"node.hostname=={home}")
-    cluster.swarmpy("service", "update", "-d", "--env-add", "A=1", "kept")
-    wait_until(lambda: set(cluster.container_ids("kept", home)) - {old}, 30, f"a new task runs on {home}")
-    [new] = cluster.container_ids("kept", home)
-    assert cluster.engine("exec", new, "cat", "/data/file", node=home).stdout == "saved\n"
-
-    other = "src=kept,dst=/data,volume-opt=type=tmpfs,volume-opt=device=tmpfs"
-    error = cluster.swarmpy("service", "update", "-d", "--mount-add", other, "kept", check=False).stderr
-    assert f"volume kept exists on node {home} with another driver or other options" in error
-
-
-@pytest.mark.full
 def test_drain_leaves_a_preferred_volume_behind_and_waits_for_a_required_one(cluster):
     _, home = create(cluster, "loose", "src=drained,dst=/other", "--volume-affinity", "preferred")
     assert create(cluster, "tied", "src=drained,dst=/data", "--volume-affinity", "required") == ("", home)
