@@ -1,12 +1,16 @@
 """Scheduled jobs and `service run` with real Engines and both CLIs."""
 
 import json
+import re
 import time
+from datetime import datetime
 from pathlib import Path
+from zoneinfo import ZoneInfo
 
 import pytest
 
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
+from tests.e2e.stacks import BUSYBOX, deploy
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(280)]
 
@@ -50,11 +54,23 @@ def test_only_service_run_starts_an_idle_job(cluster: Cluster) -> None:
     assert "last run succeeded, schedule suspended" in cluster.swarmpy("service", "ls").stdout
 
 
+def deploy_daily_job(cluster: Cluster, folder: Path) -> None:
+    """Deploy s_job, which is due within 80 s if its schedule is read in the zone that TZ names."""
+    zone = "America/Los_Angeles"
+    minute = datetime.fromtimestamp(time.time() + 80, ZoneInfo(zone))
+    labels = {"io.swarmpy.schedule": f"{minute.minute} {minute.hour} * * *"}
+    job = {"image": BUSYBOX, "command": "echo ran", "environment": {"TZ": zone}}
+    job["deploy"] = {"mode": "replicated-job", "labels": labels}
+    done = deploy(cluster, folder, {"services": {"job": job}})
+    assert re.search(f"{zone}.*{minute:%H:%M}", done.stdout + done.stderr)
+
+
 @pytest.mark.full
 @pytest.mark.usefixtures("patience_with_nodes")
 def test_stack_job_runs_on_the_minute(cluster: Cluster, tmp_path: Path) -> None:
     started, file = int(time.time()), tmp_path / "stack.yaml"
     file.write_text(STACK)
+    deploy_daily_job(cluster, tmp_path)
     cluster.swarmpy("stack", "deploy", "-c", str(file), "app", seconds=90)
     cluster.swarmpy("service", "create", "--name", "once", "--mode", "replicated-job", WEB_1, "true")
     again = cluster.swarmpy("service", "run", "once")
@@ -70,4 +86,5 @@ def test_stack_job_runs_on_the_minute(cluster: Cluster, tmp_path: Path) -> None:
     assert "IST: succeeded" in cluster.swarmpy("explain", "app_tick", node="m2").stdout
     period = ("--since", str(started), "--until", str(int(time.time()) + 1))
     assert "state=succeeded" in cluster.docker("events", *period, "--filter", "event=run").stdout
-    cluster.swarmpy("stack", "rm", "app")
+    wait_until(lambda: "ran" in cluster.swarmpy("service", "logs", "s_job").stdout, 120, "s_job has run")
+    cluster.swarmpy("stack", "rm", "app", "s")
