@@ -53,11 +53,7 @@ def files_with(cluster, text):
     return subprocess.run(words, capture_output=True, text=True, check=False).stdout.split()
 
 
-@pytest.mark.full
-@pytest.mark.traefik
-@pytest.mark.destructive
-@pytest.mark.usefixtures("patience_with_nodes")
-def test_traefik_stack_serves_requests_with_both_clis(cluster, tmp_path, monkeypatch):
+def traefik_serves_requests_with_both_clis(cluster, tmp_path, monkeypatch):
     for name, value in {
         "TRAEFIK_IMAGE": import_traefik(cluster, "m1"),
         "WHOAMI_IMAGE": WEB_1,
@@ -115,6 +111,58 @@ def test_traefik_stack_serves_requests_with_both_clis(cluster, tmp_path, monkeyp
     assert not [node for node in cluster.managers + cluster.workers if cluster.container_ids("s_db", node)]
     assert cluster.swarmpy("secret", "ls", "-q").stdout == cluster.swarmpy("config", "ls", "-q").stdout == ""
     wait_until(lambda: not cluster.exec_on("m1", "ls", "/run/swarmpy-tasks").stdout, 15, "the tmpfs is empty")
+
+
+def task_keeps_the_daemons_socket(cluster):
+    sources = ["/run/swarmpy/swarmpy.sock", "/var/run/swarmpy/swarmpy.sock", "/run/docker.sock"]
+    mounts = [f"--mount=type=bind,src={source},dst=/{index}.sock" for index, source in enumerate(sources)]
+    cluster.create("client", *mounts, "--constraint", "node.hostname==m2", image=SLEEPER)
+    cluster.wait_running("client", 1)
+    [container] = cluster.container_ids("client", "m2")
+    pid = cluster.engine("inspect", "-f", "{{.State.Pid}}", container, node="m2").stdout.strip()
+    sockets = [f"unix:///proc/{pid}/root/{index}.sock" for index in range(len(sources))]
+
+    def is_served(socket):
+        listed = cluster.exec_on("m2", "swarmpy", "-H", socket, "service", "ls", check=False)
+        return "client" in listed.stdout
+
+    assert all(map(is_served, sockets))
+    cluster.kill("m2", "daemon")
+    cluster.start("m2", "daemon")
+    wait_until(lambda: all(map(is_served, sockets)), 30, "the task's sockets are served again")
+
+
+def secret_survives_a_restart_and_a_reboot(cluster, tmp_path):
+    key = "canary-0b8e6d41c7a3f925"
+    (tmp_path / "secret").write_text(key)
+    cluster.docker("secret", "create", "s", str(tmp_path / "secret"))
+    cluster.create(
+        "user", "--secret", "src=s,target=/key", "--constraint", "node.hostname==w1", image=SLEEPER
+    )
+    [task] = cluster.wait_running("user", 1)
+    assert cluster.exec_on("w2", "grep", "-rs", key, "/run/swarmpy-tasks", check=False).stdout == ""
+    cluster.kill("w1", "daemon")
+    cluster.start("w1", "daemon")
+    assert inside_task(cluster, "user", "cat", "/key") == key
+    cluster.kill("w1", "node")
+    cluster.start("w1", "node")
+    wait_until(lambda: task_ids(cluster, "user") - {task["ID"]}, 60, "a new task runs")
+    assert inside_task(cluster, "user", "cat", "/key") == key
+    assert key not in nodes.log_path(cluster.lab, cluster.lab.node("w1"), "daemon").read_text()
+
+
+@pytest.mark.full
+@pytest.mark.traefik
+@pytest.mark.destructive
+@pytest.mark.usefixtures("patience_with_nodes")
+@pytest.mark.timeout(400)
+def test_sockets_and_secrets_outlast_restarts(cluster, tmp_path, monkeypatch, subtests):
+    with subtests.test("Traefik"):
+        traefik_serves_requests_with_both_clis(cluster, tmp_path, monkeypatch)
+    with subtests.test("the daemon's socket"):
+        task_keeps_the_daemons_socket(cluster)
+    with subtests.test("a secret"):
+        secret_survives_a_restart_and_a_reboot(cluster, tmp_path)
 
 
 @pytest.mark.full
@@ -208,28 +256,6 @@ def test_task_gets_cluster_api_on_docker_socket_unless_it_opts_out(cluster):
 
 
 @pytest.mark.full
-@pytest.mark.destructive
-@pytest.mark.usefixtures("patience_with_nodes")
-def test_task_keeps_the_daemons_socket_across_a_restart(cluster):
-    sources = ["/run/swarmpy/swarmpy.sock", "/var/run/swarmpy/swarmpy.sock", "/run/docker.sock"]
-    mounts = [f"--mount=type=bind,src={source},dst=/{index}.sock" for index, source in enumerate(sources)]
-    cluster.create("client", *mounts, "--constraint", "node.hostname==m2", image=SLEEPER)
-    cluster.wait_running("client", 1)
-    [container] = cluster.container_ids("client", "m2")
-    pid = cluster.engine("inspect", "-f", "{{.State.Pid}}", container, node="m2").stdout.strip()
-    sockets = [f"unix:///proc/{pid}/root/{index}.sock" for index in range(len(sources))]
-
-    def is_served(socket):
-        listed = cluster.exec_on("m2", "swarmpy", "-H", socket, "service", "ls", check=False)
-        return "client" in listed.stdout
-
-    assert all(map(is_served, sockets))
-    cluster.kill("m2", "daemon")
-    cluster.start("m2", "daemon")
-    wait_until(lambda: all(map(is_served, sockets)), 30, "the task's sockets are served again")
-
-
-@pytest.mark.full
 def test_swarm_scoped_network_of_other_driver_exists_on_each_node(cluster):
     cluster.docker("network", "create", "--config-only", "--subnet", "172.29.7.0/24", "lan-config", node="w1")
     cluster.docker(
@@ -247,24 +273,3 @@ def test_swarm_scoped_network_of_other_driver_exists_on_each_node(cluster):
     left = ["network", "ls", "-q", "--filter", "name=^lan$"]
     wait_until(lambda: not cluster.engine(*left, node="w1").stdout, 30, "the node's instance is removed")
     cluster.engine("network", "rm", "lan-config", node="w1")
-
-
-@pytest.mark.full
-@pytest.mark.destructive
-@pytest.mark.usefixtures("patience_with_nodes")
-def test_secret_survives_restart_and_is_restored_after_reboot(cluster, tmp_path):
-    (tmp_path / "secret").write_text(CANARY)
-    cluster.docker("secret", "create", "s", str(tmp_path / "secret"))
-    cluster.create(
-        "user", "--secret", "src=s,target=/key", "--constraint", "node.hostname==w1", image=SLEEPER
-    )
-    [task] = cluster.wait_running("user", 1)
-    assert cluster.exec_on("w2", "grep", "-rs", CANARY, "/run/swarmpy-tasks", check=False).stdout == ""
-    cluster.kill("w1", "daemon")
-    cluster.start("w1", "daemon")
-    assert inside_task(cluster, "user", "cat", "/key") == CANARY
-    cluster.kill("w1", "node")
-    cluster.start("w1", "node")
-    wait_until(lambda: task_ids(cluster, "user") - {task["ID"]}, 60, "a new task runs")
-    assert inside_task(cluster, "user", "cat", "/key") == CANARY
-    assert CANARY not in nodes.log_path(cluster.lab, cluster.lab.node("w1"), "daemon").read_text()
