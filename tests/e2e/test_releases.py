@@ -57,38 +57,38 @@ def history(cluster, node="m1"):
     return list(map(json.loads, rows))
 
 
-@pytest.mark.full
-def test_atomic_deployment_and_changes_by_other_clients(cluster, tmp_path):
-    git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.invalid"]
+def fail_atomically(cluster, folder):
+    """Make release 1, release 2 that fails, and its automatic rollback."""
+    git = ["git", "-C", folder, "-c", "user.name=test", "-c", "user.email=test@example.invalid"]
     for words in (["init", "-q"], ["commit", "-q", "--allow-empty", "-m", "first"]):
         subprocess.run([*git, *words], check=True)
-    deploy(cluster, tmp_path, 2, "--atomic")
-    failed = deploy(cluster, tmp_path, 3, "--atomic", crash=True)
+    deploy(cluster, folder, 2, "--atomic")
+    failed = deploy(cluster, folder, 3, "--atomic", crash=True)
     assert (failed.returncode, "stack shop is back at release 1" in failed.stderr) == (1, True)
     assert inside_task(cluster, "shop_web", "cat", "/run/secrets/key") == "key-of-v2"
-    assert "that failed in release 2" in deploy(cluster, tmp_path, 3, "--plan", crash=True).stderr
+    assert "that failed in release 2" in deploy(cluster, folder, 3, "--plan", crash=True).stderr
 
+
+def change_with_docker(cluster, folder, node):
+    """The docker CLI's requests become one release, the sixth."""
     services = "".join(f"  {name}: {{image: '{BUSYBOX}', deploy: {{replicas: 0}}}}\n" for name in "abc")
-    (tmp_path / "more.yaml").write_text(f"services:\n{services}")
-    cluster.docker("stack", "deploy", "-c", str(tmp_path / "more.yaml"), "shop", node="m2")
+    (folder / "more.yaml").write_text(f"services:\n{services}")
+    cluster.docker("stack", "deploy", "-c", str(folder / "more.yaml"), "shop", node=node)
     first, *_, last = history(cluster)
     assert first["Commit"].endswith("-dirty")
-    assert (last["Number"], last["Description"]) == ("4", "changed shop_a, shop_b, shop_c")
-    assert last["Author"].endswith("@m2")
-    cluster.swarmpy("stack", "rm", "shop")
-    assert "has no releases" in cluster.swarmpy("stack", "history", "shop", check=False).stderr
+    assert (last["Number"], last["Description"]) == ("6", "changed shop_a, shop_b, shop_c")
+    assert last["Author"].endswith(f"@{node}")
 
 
 @pytest.mark.destructive
 @pytest.mark.usefixtures("patience_with_nodes")
 @pytest.mark.full
 def test_one_command_returns_to_the_last_good_release_although_the_leader_dies(cluster, tmp_path):
-    deploy(cluster, tmp_path, 2)
-    assert deploy(cluster, tmp_path, 3, crash=True).returncode == 1
+    fail_atomically(cluster, tmp_path)
     deploy(cluster, tmp_path, 4, status=500)
     assert get(cluster, PORT, "/cgi-bin/pay") == ""
     assert "Would remove" not in cluster.swarmpy("image", "prune", "--dry-run").stdout
-    changes = cluster.swarmpy("stack", "diff", "--reveal", "shop", "1", "3").stdout
+    changes = cluster.swarmpy("stack", "diff", "--reveal", "shop", "1", "4").stdout
     assert '"shop_key, revision 1" -> "shop_key, revision 3"' in changes
 
     leader, target = cluster.leader(), f"{cluster.lab.node('w2').address}:{PORT}"
@@ -96,19 +96,22 @@ def test_one_command_returns_to_the_last_good_release_although_the_leader_dies(c
     wait_for_response(cluster, "c1", target)
     with traffic(cluster, target, rate=20) as load, ThreadPoolExecutor() as pool:
         rollback = pool.submit(cluster.swarmpy, "stack", "rollback", "shop", node=other, seconds=150)
-        wait_until(lambda: len(history(cluster, other)) == 4, 60, "the rollback has begun")
+        wait_until(lambda: len(history(cluster, other)) == 5, 60, "the rollback has begun")
         cluster.kill(leader, "daemon")
         print(
             output := rollback.result().stdout, cluster.swarmpy("stack", "history", "shop", node=other).stdout
         )
     load.assert_no_failures(min_requests=50)
-    assert "stack shop is back at release 1" in output
+    assert "stack shop is back at release 3" in output
     assert {(get(cluster, PORT), get(cluster, PORT, "/cgi-bin/pay")) for _ in range(2)} == {
         ("version=2\n", "paid")
     }
-    assert [row["State"] for row in history(cluster, other)] == [
-        "succeeded",
-        "failed",
-        "succeeded",
-        "succeeded",
-    ]
+    assert [row["State"] for row in history(cluster, other)] == ["succeeded", "failed", *["succeeded"] * 3]
+
+    cluster.start(leader, "daemon")
+    wait_until(
+        lambda: not cluster.swarmpy("stack", "ls", node=leader, check=False).returncode, 45, "it has rejoined"
+    )
+    change_with_docker(cluster, tmp_path, leader)
+    cluster.swarmpy("stack", "rm", "shop")
+    assert "has no releases" in cluster.swarmpy("stack", "history", "shop", check=False).stderr
