@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.lab import lab as labs
 from swarmpy.lab import preflight
 from tests import postgres
 from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.private_labs import new_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.postgres, pytest.mark.full]
 
@@ -59,11 +59,8 @@ done
 
 @pytest.fixture
 def small() -> Iterator[Cluster]:
-    lab = labs.up(f"rotation-{os.getpid()}", print, managers=1, workers=1, owned=True)
-    try:
-        yield Cluster(lab)
-    finally:
-        labs.down(lab.name, print)
+    with new_lab("rotation", workers=0) as cluster:
+        yield cluster
 
 
 @contextmanager

@@ -14,6 +14,7 @@ from tests import postgres
 from tests.docker_cli import from_conda_forge
 from tests.e2e.cluster import Cluster
 from tests.e2e.how_to import blocks
+from tests.e2e.private_labs import new_lab
 from tests.features.git.server import Project
 
 pytestmark = [
@@ -44,15 +45,14 @@ CMD ["httpd", "-f"]
 
 
 class Shop:
-    """The page's project. Only its image and the database's node differ."""
+    """The page's project. Only its image differs."""
 
     def __init__(self, cluster: Cluster, project: Project, url: str) -> None:
         self.cluster = cluster
         self.project = project
         self.url = url
         self.compose = yaml.safe_load(blocks("postgresql.md", "yaml")[0])
-        placement = {"constraints": ["node.hostname==${NODE}"]}
-        self.compose["services"]["db"] |= {"image": postgres.IMAGE, "deploy": {"placement": placement}}
+        self.compose["services"]["db"]["image"] = postgres.IMAGE
 
     def sh(self, script: str) -> str:
         done = subprocess.run(
@@ -72,11 +72,11 @@ class Shop:
     def push(self, subject: str, files: dict[str, str] | None = None) -> None:
         self.project.push(subject, {"compose.yaml": yaml.safe_dump(self.compose), **(files or {})})
 
-    def follow(self, stack: str, node: str) -> None:
-        variables = f"HOST={stack}.test,tls=off\nDB_PASSWORD=first-of-{stack}\nNODE={node}\n"
+    def follow(self, stack: str) -> None:
+        variables = f"HOST={stack}.test,tls=off\nDB_PASSWORD=first-of-{stack}\n"
         (self.project.folder / "env").write_text(variables)
         command = f"swarmpy stack follow --interval 1h --env-file env {stack} {self.url}"
-        self.sh(f"swarmpy grant add {stack} host={stack}.test managers")
+        self.sh(f"swarmpy grant add {stack} host={stack}.test")
         self.sh(
             f"({command} 2>&1 || true) | tee /dev/stderr | grep ^ssh-ed25519 >>authorized_keys; {command}"
         )
@@ -91,9 +91,8 @@ class Shop:
 def shop(tmp_path):
     if not from_conda_forge("postgresql=17", tmp_path / "newer"):
         pytest.skip("needs micromamba, for a second version of PostgreSQL")
-    lab = labs.up(f"chores-{os.getpid()}", print, managers=1, workers=1, owned=True)
-    try:
-        cluster = Cluster(lab)
+    with new_lab("chores", workers=0) as cluster:
+        lab = cluster.lab
         postgres.push(cluster)
         postgres.push(cluster, reference=NEWER, home=tmp_path / "newer")
         project = Project(tmp_path / "git")
@@ -101,11 +100,9 @@ def shop(tmp_path):
         with project.served(server.address, 22, labs.node_command(lab, server, [])) as url:
             shop = Shop(cluster, project, url)
             shop.push("First", APPLICATION)
-            shop.follow("shop", "m1")
+            shop.follow("shop")
             shop.sh("""swarmpy exec shop_db psql -U app -c "INSERT INTO orders VALUES ('tea')" """)
             yield shop
-    finally:
-        labs.down(lab.name, print)
 
 
 def test_every_recipe(shop):

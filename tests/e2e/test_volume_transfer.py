@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.lab import lab as labs
 from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.private_labs import new_lab
 
 pytestmark = pytest.mark.lab
 
@@ -109,8 +109,8 @@ def test_move_takes_the_last_write_with_and_without_rsync(cluster: Cluster) -> N
     wait_until(lambda: cluster.swarmpy(*remove, "w2", check=False).returncode == 0, 30, "w2 removes it")
 
 
-def deploy_redis(cluster: Cluster, directory: Path, *flags: str) -> str:
-    """Run the host's Redis as a service that syncs every write, and return its node."""
+def push_redis(cluster: Cluster, directory: Path) -> None:
+    """Make an image of the host's Redis."""
     program = shutil.which("redis-check-rdb")  # the server, unless it is called by this name
     linked = subprocess.check_output(["ldd", program], text=True).split()
     with tarfile.open(directory / "image.tar", "w", dereference=True) as tar:
@@ -119,8 +119,13 @@ def deploy_redis(cluster: Cluster, directory: Path, *flags: str) -> str:
             tar.add(library)
     cluster.engine("import", str(directory / "image.tar"), REDIS, node="m1")
     cluster.engine("push", "-q", REDIS, node="m1")
+
+
+def deploy_redis(cluster: Cluster, volume: str) -> str:
+    """Run Redis on a worker, syncing every write, and return its node."""
     options = ("--dir", "/data", "--appendonly", "yes", "--appendfsync", "always", "--protected-mode", "no")
-    flags += ("--mount", "src=db,dst=/data", "--volume-affinity", "required", "-p", "6379:6379")
+    flags = ("--mount", f"src={volume},dst=/data", "--volume-affinity", "required")
+    flags += ("--constraint", "node.role==worker", "-p", "6379:6379")
     cluster.create("redis", *flags, image=REDIS, command=("/redis-server", *options))
     return cluster.wait_running("redis", 1)[0]["Node"]
 
@@ -144,15 +149,6 @@ def writing(cluster: Cluster, directory: Path) -> Iterator[None]:
             (directory / "stop").touch()
 
 
-@contextmanager
-def small_cluster(name: str, workers: int) -> Iterator[Cluster]:
-    lab = labs.up(f"{name}-{os.getpid()}", print, managers=1, workers=workers, owned=True)
-    try:
-        yield Cluster(lab)
-    finally:
-        labs.down(lab.name, print)
-
-
 @pytest.mark.full
 @pytest.mark.redis
 def test_redis_keeps_every_acknowledged_record(tmp_path: Path) -> None:
@@ -168,8 +164,9 @@ def test_redis_keeps_every_acknowledged_record(tmp_path: Path) -> None:
         assert [task["Node"] for task in cluster.wait_running("redis", 1)] == [node]
         assert acknowledged() <= stored_records(cluster)
 
-    with small_cluster("redis-old", workers=2) as cluster:
-        first = deploy_redis(cluster, tmp_path, "--constraint", "node.role==worker")
+    with new_lab("redis", workers=2) as cluster:
+        push_redis(cluster, tmp_path)
+        first = deploy_redis(cluster, "db")
         second = "w2" if first == "w1" else "w1"
         with writing(cluster, tmp_path):
             check_running_on(first)
@@ -192,7 +189,9 @@ def test_redis_keeps_every_acknowledged_record(tmp_path: Path) -> None:
             check_running_on(second)
         cluster.swarmpy("volume", "rm", "--node", first, "db")
 
-    with small_cluster("redis-new", workers=1) as cluster:
-        cluster.swarmpy("volume", "import", "--node", "w1", "db", backup)
-        assert deploy_redis(cluster, tmp_path) == "w1"
+        cluster.swarmpy("service", "rm", "redis")
+        cluster.swarmpy("node", "update", "--availability", "active", first)
+        cluster.swarmpy("volume", "import", "--node", first, "restored", backup)
+        wait_until(lambda: not cluster.container_ids("redis", second), 30, "the old task has stopped")
+        assert deploy_redis(cluster, "restored") == first
         assert exported <= stored_records(cluster)

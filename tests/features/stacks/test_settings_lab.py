@@ -1,4 +1,4 @@
-"""On real Engines: a stack's settings outlast deployments and rollbacks by both CLIs, and by a deployer."""
+"""On a real Engine: a stack's settings outlast deployments and rollbacks by both CLIs, and by a deployer."""
 
 import re
 import shlex
@@ -11,9 +11,7 @@ import pytest
 from swarmpy.lab.layout import CLIENT
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
 from tests.e2e.outsider import Outsider
-from tests.e2e.private_labs import pair
-
-__all__ = ["pair"]
+from tests.e2e.private_labs import new_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(900)]
 
@@ -125,12 +123,11 @@ def with_a_password(shop: Shop) -> None:
     shop.answers("wiki.test", "404")
 
 
-def test_settings_end_only_when_an_operator_ends_them(
-    pair: Cluster, tmp_path: Path, subtests: pytest.Subtests
-) -> None:
-    shop = Shop(pair, tmp_path)
-    with subtests.test("as a deployer"):
-        as_a_deployer(shop, tmp_path)
-    for step in (with_both_clis, with_a_password):
-        with subtests.test(step.__name__):
-            step(shop)
+def test_settings_end_only_when_an_operator_ends_them(tmp_path: Path, subtests: pytest.Subtests) -> None:
+    with new_lab("kept", workers=0) as cluster:
+        shop = Shop(cluster, tmp_path)
+        with subtests.test("as a deployer"):
+            as_a_deployer(shop, tmp_path)
+        for step in (with_both_clis, with_a_password):
+            with subtests.test(step.__name__):
+                step(shop)
