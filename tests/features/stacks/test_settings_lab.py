@@ -87,7 +87,8 @@ def with_both_clis(shop: Shop) -> None:
     assert "is up to date" in shop.deploy("blog")
     shop.docker("service", "scale", "-d", "blog_web=0")
     assert "blog_web scaled to 0" in shop.run("stack", "settings", "blog")
-    assert "route www.test" in shop.docker("stack", "deploy", "-c", shop.file, "blog")
+    assert "a setting ends (blog_web scaled to 0)" in shop.docker("stack", "deploy", "-c", shop.file, "blog")
+    assert "route www.test" in shop.run("stack", "settings", "blog")
     assert shop.routes("blog_web") == routes
     assert shop.inspect("blog_web", "{{len .Endpoint.Ports}}") == "0"
     for host in ("blog.test", "www.test"):
