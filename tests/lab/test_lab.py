@@ -6,13 +6,15 @@ import re
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
 
+from swarmpy.lab import cgroups, engine_client, layout, nodes
 from swarmpy.lab import lab as labs
-from swarmpy.lab import layout, nodes
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import Lab
 from tests.e2e.cluster import wait_until
@@ -127,6 +129,12 @@ def run_container(lab: Lab, node: str, name: str, image: str = "sleeper") -> str
     return engine(lab, node, "inspect", "-f", "{{.State.Pid}} {{.State.Running}}", name)
 
 
+def start_paused(lab: Lab, node: str) -> str:
+    container = engine(lab, node, "run", "-d", "sleeper")
+    engine(lab, node, "pause", container)
+    return container
+
+
 def test_each_node_has_its_own_engine_and_the_same_images(lab: Lab) -> None:
     seen = []
     for node in lab.members:
@@ -179,10 +187,15 @@ def test_partition_blocks_both_directions_and_heals(lab: Lab) -> None:
 
 @pytest.mark.full
 def test_one_way_partition_drops_only_outbound_traffic(lab: Lab) -> None:
-    assert can_ping(lab, "m1", "w1")  # fills both ARP caches
+    for near, far in (("m1", "w1"), ("w1", "m1"), ("c1", "m1")):
+        output_of(lab, near, "busybox", "ping", "-c1", "-W1", far)  # by name; it also fills the ARP caches
     labs.partition(lab, ["w1"], ["m1"], one_way=True)
     assert delivers(lab, "m1", "w1")
     assert not delivers(lab, "w1", "m1")
+    assert not can_ping(lab, "w1", "m1")
+    assert can_ping(lab, "m1", "r1")
+    labs.heal(lab)
+    assert can_ping(lab, "w1", "m1")
 
 
 @pytest.mark.full
@@ -209,15 +222,21 @@ def test_container_survives_engine_kill(lab: Lab) -> None:
 @pytest.mark.full
 def test_killed_node_restarts_with_its_data(lab: Lab) -> None:
     run_container(lab, "m1", "memory")
+    engine(lab, "m1", "run", "-d", "--restart", "always", "--name", "keeper", "sleeper")
+    paused = start_paused(lab, "m1")
     before = engine(lab, "m1", "info", "-f", "{{.ID}}")
     labs.kill(lab, lab.node("m1"), "node")
     assert not can_ping(lab, "w1", "m1")
+    assert next(row for row in labs.status(lab) if row["node"] == "m1")["state"] == "down"
     with pytest.raises(LabError, match=r"node m1 .* is down; .*lab start m1"):
         labs.run_on_node(lab, "m1", ["true"])
     labs.start(lab, lab.node("m1"), "node")
     assert can_ping(lab, "w1", "m1")
     assert engine(lab, "m1", "info", "-f", "{{.ID}}") == before
     assert engine(lab, "m1", "inspect", "-f", "{{.State.Running}}", "memory") == "false"
+    running = ["ps", "--filter", "name=keeper", "--format", "{{.Names}}"]
+    wait_until(lambda: engine(lab, "m1", *running) == "keeper", 30, "the container runs again")
+    engine(lab, "m1", "rm", "-f", paused)
 
 
 def test_lab_cli(lab: Lab) -> None:
@@ -277,16 +296,55 @@ def test_down_cleans_up_after_killed_up() -> None:
     assert f"lab {name} not found" in again.stderr
 
 
+@pytest.fixture
+def single_pushes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fail concurrent pushes, as the registry occasionally does for web:1 and web:2, which share their layers."""
+    push, pushing = engine_client.push_image, threading.Lock()
+
+    def push_alone(*args: object, **options: object) -> None:
+        assert pushing.acquire(blocking=False)
+        push(*args, **options)
+        pushing.release()
+
+    monkeypatch.setattr(engine_client, "push_image", push_alone)
+
+
+def namespaces_in_use() -> set[int]:
+    """Return the network namespaces of all host processes."""
+    found = set()
+    for path in Path("/proc").glob("[0-9]*"):
+        with suppress(FileNotFoundError, ProcessLookupError, PermissionError):
+            found.add((path / "ns/net").stat().st_ino)
+    return found
+
+
+def hold_namespaces(lab: Lab, stack: ExitStack) -> set[int]:
+    """Return the nodes' network namespaces, and keep them open so that no other lab gets their numbers."""
+    paths = [Path(f"/proc/{nodes.require_running(lab, node).pid}/ns/net") for node in lab.nodes]
+    return {os.fstat(stack.enter_context(path.open("rb")).fileno()).st_ino for path in paths}
+
+
 @pytest.mark.full
-def test_two_labs_coexist(lab: Lab) -> None:
+@pytest.mark.usefixtures("single_pushes")
+def test_a_second_lab_coexists_and_leaves_nothing(lab: Lab) -> None:
     """Creating a lab also removes one orphaned by a killed test run."""
     left = layout.create(f"left-{os.getpid()}", 1, 0, cluster=False, owner=(os.getpid(), 1))
     other = labs.up(f"o{os.getpid()}", print, managers=1, workers=0, with_cluster=False, owned=True)
-    assert not left.folder.exists()
-    try:
-        assert other.subnet != lab.subnet
-        assert json.loads(engine(other, "m1", "info", "-f", "{{json .Name}}")) == "m1"
-    finally:
-        labs.down(other.name, print)
+    with ExitStack() as stack:
+        try:
+            assert not left.folder.exists()
+            assert other.subnet != lab.subnet
+            assert json.loads(engine(other, "m1", "info", "-f", "{{json .Name}}")) == "m1"
+            assert engine(other, "m1", "run", "--rm", "registry:5000/busybox", "echo", "hello") == "hello"
+            engine(other, "m1", "run", "-d", "sleeper")
+            start_paused(other, "m1")
+            assert any(one.startswith("process") for one in leftovers(other.name))
+            held = hold_namespaces(other, stack)
+            assert held <= namespaces_in_use()
+        finally:
+            labs.down(other.name, print)
+        wait_until(lambda: not leftovers(other.name), 10, "nothing of the lab is left")
+        wait_until(lambda: held.isdisjoint(namespaces_in_use()), 10, "no process is in its namespaces")
+    assert not [tree for tree in cgroups.list_hierarchies() if tree.process_dir(other.cgroup).exists()]
     assert can_ping(lab, "m1", "w1")
     assert engine(lab, "m1", "info", "-f", "{{.Name}}") == "m1"
