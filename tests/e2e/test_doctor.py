@@ -131,24 +131,6 @@ def test_flushed_rules_are_repaired_and_reported(ward: Cluster) -> None:
     assert f"{entry[0]} dst" in entries
 
 
-BLOCK = "add table inet ill; add chain inet ill in { type filter hook input priority -300; }; add rule inet ill in udp dport {} drop"
-
-
-@pytest.mark.destructive
-@pytest.mark.full
-def test_blocked_vxlan_port_is_reported_with_node(ward: Cluster) -> None:
-    inside(ward, "w2", "nft", BLOCK.replace("{}", "4789"))
-    try:
-        found = run_doctor(ward, NETWORK)
-        [finding] = [item for item in found["findings"] if item["kind"] == "problem"]
-        assert (finding["node"], finding["network"]) == ("w2", NETWORK)
-        assert "no traffic passes between this node and any other node" in finding["what"]
-        assert "UDP port 4789" in finding["help"]
-    finally:
-        inside(ward, "w2", "nft", "delete", "table", "inet", "ill")
-    wait_healthy(ward)
-
-
 @pytest.mark.destructive
 @pytest.mark.full
 def test_killed_host_is_detected_by_peers_and_doctor(ward: Cluster) -> None:

@@ -1,15 +1,18 @@
 """`swarmpy status` in a real cluster: someone who starts from it finds the cause of each fault."""
 
 import json
+import re
 import shlex
+from functools import partial
 
 import pytest
 
 from swarmpy.lab import lab as labs
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
 from tests.e2e.paths import BLOCK, UNBLOCK
+from tests.e2e.private_labs import new_lab
 
-pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.destructive, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(600)]
 
 COMPOSE = (
     f"services: {{web: {{image: '{WEB_1}', x-routes: ['shop.test,tls=off'], deploy: {{mode: global}}}}}}"
@@ -47,18 +50,22 @@ def follow_advice(cluster: Cluster, kind: str, meanwhile=lambda _: None) -> str:
     return done.stdout + done.stderr
 
 
-def deploy(cluster: Cluster) -> None:
-    cluster.swarmpy("stack", "deploy", "-c", "-", "shop", stdin=COMPOSE, seconds=120)
-    wait_well(cluster)
+def test_each_fault_leads_to_its_cause(subtests: pytest.Subtests) -> None:
+    with new_lab("status", managers=3, workers=0) as shop:
+        shop.swarmpy("stack", "deploy", "-c", "-", "shop", stdin=COMPOSE, seconds=120)
+        for name, check in {
+            "hung Engine": partial(check_a_hung_node_is_not_well_from_the_first_moment, component="engine"),
+            "hung daemon": partial(check_a_hung_node_is_not_well_from_the_first_moment, component="daemon"),
+            "firewall": check_a_firewall_that_drops_vxlan,
+            "replica": check_a_replica_that_answers_500,
+        }.items():
+            with subtests.test(name):
+                wait_well(shop)
+                check(shop)
+        check_a_lost_quorum_names_the_missing_managers(shop)
 
 
-@pytest.fixture
-def shop(cluster: Cluster) -> Cluster:
-    deploy(cluster)
-    return cluster
-
-
-def test_a_replica_that_answers_500(shop: Cluster) -> None:
+def check_a_replica_that_answers_500(shop: Cluster) -> None:
     shop.swarmpy("exec", "shop_web.m2", "sh", "-c", BREAK)
     assert "the pool is exhausted" in follow_advice(shop, "replica", visit)
 
@@ -69,16 +76,19 @@ def test_a_replica_that_answers_500(shop: Cluster) -> None:
     wait_until(has_failures, 60, "the failed requests are counted")
 
 
-def test_a_firewall_that_drops_vxlan(shop: Cluster) -> None:
+def check_a_firewall_that_drops_vxlan(shop: Cluster) -> None:
     shop.exec_on("m3", "nft", BLOCK)
     try:
-        assert "UDP port 4789" in follow_advice(shop, "network-path")
+        report = " ".join(follow_advice(shop, "network-path").split())
     finally:
         shop.exec_on("m3", "nft", UNBLOCK)
+    isolated = r"PROBLEM m3 \([^)]+\): no traffic passes between this node and any other node"
+    assert re.search(isolated, report), report
+    assert "UDP port 4789" in report
+    wait_until(lambda: not shop.swarmpy("net", "doctor", check=False).returncode, 30, "the paths work again")
 
 
-@pytest.mark.parametrize("component", ["engine", "daemon"])
-def test_a_hung_node_is_not_well_from_the_first_moment(shop: Cluster, component: str) -> None:
+def check_a_hung_node_is_not_well_from_the_first_moment(shop: Cluster, component: str) -> None:
     labs.freeze(shop.lab, shop.lab.node("m3"), component)
     try:
         assert "m3" in str(status(shop)["problems"])
@@ -87,11 +97,10 @@ def test_a_hung_node_is_not_well_from_the_first_moment(shop: Cluster, component:
         labs.thaw(shop.lab, shop.lab.node("m3"), component)
 
 
-def test_a_lost_quorum_names_the_missing_managers(shop: Cluster) -> None:
+def check_a_lost_quorum_names_the_missing_managers(shop: Cluster) -> None:
     shop.kill("m2", "daemon")
     with shop.cut_off("m3"):
         report = status(shop)
-    shop.start("m2", "daemon")
     [problem] = report["problems"]
     assert "m2: the machine answers, but its daemon does not; m3: no answer" in problem["detail"]
     assert [site["url"] for site in report["cluster"]["sites"]] == ["http://shop.test"]
