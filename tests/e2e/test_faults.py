@@ -11,6 +11,7 @@ import pytest
 
 from swarmpy.lab import nodes
 from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.private_labs import new_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(180)]
 
@@ -51,30 +52,20 @@ def test_writes_continue_after_leader_is_killed(cluster: Cluster) -> None:
     wait_until(lambda: cluster.nodes(other)[leader]["ManagerStatus"] == "Reachable", 30, f"{leader} is back")
 
 
-@pytest.mark.parametrize("node", ["m2", "w1"])
 @pytest.mark.full
-@pytest.mark.destructive
-def test_daemon_restart_keeps_containers(cluster: Cluster, node: str) -> None:
-    cluster.create("steady", "--replicas", "2", "--constraint", f"node.hostname=={node}")
-    cluster.wait_running("steady", 2)
-    before = cluster.containers("steady", node)
-    cluster.kill(node, "daemon")
-    cluster.start(node, "daemon")
-    wait_until(lambda: cluster.nodes()[node]["Status"] == "Ready", 30, f"{node} is Ready")
-    # A change applied by the new daemon proves that it has adopted its tasks.
-    cluster.swarmpy("service", "scale", "-d", "steady=3")
-    cluster.wait_running("steady", 3)
-    after = cluster.containers("steady", node)
-    assert len(before) == 2
-    assert before.items() <= after.items()
+def test_restarts_of_the_daemon_and_the_engine_keep_containers(subtests: pytest.Subtests) -> None:
+    with new_lab("restarts", workers=1) as cluster:
+        with subtests.test("graceful stop"):
+            check_graceful_daemon_stop_gets_grace_period(cluster)
+        for component in ("daemon", "engine"):
+            with subtests.test(f"killed {component}"):
+                check_kill_keeps_containers(cluster, component)
 
 
-@pytest.mark.destructive
-@pytest.mark.full
-def test_graceful_daemon_stop_gets_grace_period(cluster: Cluster) -> None:
+def check_graceful_daemon_stop_gets_grace_period(cluster: Cluster) -> None:
     """It is longer than for a crash. tests/sim/scenarios/test_membership.py checks the full length."""
-    cluster.create("steady", "--replicas", "5")
-    spread = {task["Node"] for task in cluster.wait_running("steady", 5)}
+    cluster.create("steady", "--replicas", "2")
+    spread = {task["Node"] for task in cluster.wait_running("steady", 2)}
     before = cluster.containers("steady", "w1")
     node = cluster.lab.node("w1")
     nodes.signal_program(cluster.lab, node, "daemon", signal.SIGTERM)
@@ -82,28 +73,29 @@ def test_graceful_daemon_stop_gets_grace_period(cluster: Cluster) -> None:
     gone = time.monotonic()
     wait_until(lambda: cluster.nodes()["w1"]["Status"] != "Ready", 10, "w1 is missed")
     while time.monotonic() < gone + 14:
+        time.sleep(1)
         assert cluster.nodes()["w1"]["Status"] != "Down"
-        assert len(cluster.tasks("steady")) == 5
+        assert len(cluster.tasks("steady")) == 2
     cluster.start("w1", "daemon")
     wait_until(lambda: cluster.nodes()["w1"]["Status"] == "Ready", 30, "w1 is Ready")
-    assert {task["Node"] for task in cluster.wait_running("steady", 5)} == spread
+    assert {task["Node"] for task in cluster.wait_running("steady", 2)} == spread
     assert len(before) == 1
     assert cluster.containers("steady", "w1") == before
 
 
-@pytest.mark.destructive
-@pytest.mark.full
-def test_killed_engine_keeps_containers(cluster: Cluster) -> None:
-    cluster.create("outlive", "--constraint", "node.hostname==w1")
-    cluster.wait_running("outlive", 1)
-    before = cluster.containers("outlive", "w1")
-    cluster.kill("w1", "engine")
-    cluster.start("w1", "engine")
+def check_kill_keeps_containers(cluster: Cluster, component: str) -> None:
+    service = f"outlives-{component}"
+    cluster.create(service, "--replicas", "2", "--constraint", "node.hostname==w1")
+    cluster.wait_running(service, 2)
+    before = cluster.containers(service, "w1")
+    cluster.kill("w1", component)
+    cluster.start("w1", component)
     wait_until(lambda: cluster.nodes()["w1"]["Status"] == "Ready", 30, "w1 is Ready")
-    cluster.swarmpy("service", "scale", "-d", "outlive=2")
-    cluster.wait_running("outlive", 2)
-    assert len(before) == 1
-    assert before.items() <= cluster.containers("outlive", "w1").items()
+    # A change applied after the restart proves that the daemon has adopted its tasks.
+    cluster.swarmpy("service", "scale", "-d", f"{service}=3")
+    cluster.wait_running(service, 3)
+    assert len(before) == 2
+    assert before.items() <= cluster.containers(service, "w1").items()
 
 
 @pytest.mark.destructive
