@@ -8,8 +8,10 @@ from functools import partial
 import pytest
 
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
+from tests.e2e.private_labs import pair
 from tests.e2e.traffic import wait_until_balanced
 
+__all__ = ["pair"]
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 SLEEPER = "registry:5000/sleeper"
 
@@ -40,9 +42,10 @@ def reaches(cluster: Cluster, node: str, name: str, other: str, address: str) ->
     return f"({address})" in found and " 0% packet loss" in found
 
 
-@pytest.mark.destructive
 @pytest.mark.full
-def test_standalone_containers_join_resolve_and_leave(cluster: Cluster, front: str) -> None:
+def test_standalone_containers_join_resolve_and_leave(pair: Cluster) -> None:
+    cluster, front = pair, "front"
+    cluster.docker("network", "create", "-d", "overlay", "--attachable", front)
     cluster.docker("service", "create", "-d", "--name", "web", "--network", front, "--replicas", "2", WEB_1)
     cluster.wait_running("web", 2)
     far = run(cluster, "w1", "far", "--network", front)

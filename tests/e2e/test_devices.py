@@ -6,7 +6,9 @@ import pytest
 
 from swarmpy.lab import nodes
 from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.private_labs import pair
 
+__all__ = ["pair"]
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 SLEEPER = "registry:5000/sleeper"
@@ -59,15 +61,15 @@ def wait_for_error(cluster: Cluster, service: str, text: str) -> None:
     wait_until(lambda: text in cluster.swarmpy(*args).stdout, 45, f"a task of {service} reports: {text}")
 
 
-@pytest.mark.destructive
 @pytest.mark.full
-def test_devices_and_privilege_only_where_the_daemon_allows_them(cluster: Cluster, tmp_path: Path) -> None:
+def test_devices_and_privilege_only_where_the_daemon_allows_them(pair: Cluster, tmp_path: Path) -> None:
+    cluster = pair
     cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
     files = "mknod zero c 1 5; mknod bus/a c 1 5; ln -s /dev/null bus/link"
     cluster.exec_on("w1", "sh", "-ec", f"mkdir -p {DEVICES}/bus; cd {DEVICES}; {files}")
     (tmp_path / "compose.yaml").write_text(STACK)
     deployed = cluster.swarmpy("stack", "deploy", "-d", "-c", str(tmp_path / "compose.yaml"), "s")
-    assert "device not allowed on 5 nodes: needs the daemon flag --allow-device" in deployed.stderr
+    assert "device not allowed on 2 nodes: needs the daemon flag --allow-device" in deployed.stderr
     wait_for_error(cluster, "s_admin", "--allow-privileged")
     assert f"--allow-device {DEVICES}/bus on node" in cluster.swarmpy("explain", "s_reader").stdout
 
@@ -88,7 +90,7 @@ def test_devices_and_privilege_only_where_the_daemon_allows_them(cluster: Cluste
 
     for name, device, error in (
         ("missing", f"{DEVICES}/none", "missing device on 1 node"),
-        ("link", f"{DEVICES}/bus/link", "device not allowed on 5 nodes"),
+        ("link", f"{DEVICES}/bus/link", "device not allowed on 2 nodes"),
     ):
         cluster.create(name, "--device", device, image=SLEEPER)
         wait_for_error(cluster, name, error)

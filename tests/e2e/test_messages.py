@@ -6,7 +6,9 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
+from tests.e2e.private_labs import pair
 
+__all__ = ["pair"]
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 API_SOCKET = "/run/swarmpy/swarmpy.sock"
 POST = f"""
@@ -45,9 +47,9 @@ def test_control_characters_are_escaped(cluster: Cluster) -> None:
 
 
 @pytest.mark.full
-@pytest.mark.destructive
-def test_recovery_of_a_node_with_a_damaged_record(cluster: Cluster, tmp_path: Path) -> None:
+def test_recovery_of_a_node_with_a_damaged_record(pair: Cluster, tmp_path: Path) -> None:
     """`leave --force` removes the secrets. Then `init` starts a daemon without its socket's directory."""
+    cluster = pair
     node_dir = cluster.lab.node_dir(cluster.lab.node("w1"))
     (tmp_path / "key").write_text("hunter2")
     cluster.swarmpy("secret", "create", "key", str(tmp_path / "key"))
