@@ -24,6 +24,7 @@ from swarmpy.lab import lab as labs
 from tests import lab_installs
 from tests.cli.ssh.server import Ssh, write_script
 from tests.e2e.cluster import Cluster, CommandResult, wait_until
+from tests.e2e.private_labs import new_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.ssh]
 MANAGER = ("-H", "ssh://root@m1")
@@ -89,10 +90,19 @@ def serving(*words: str) -> Iterator[subprocess.Popen[str]]:
 
 
 @pytest.mark.full
-def test_exec_port_forward_and_dashboard(
-    two_nodes: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.timeout(900)
+def test_streams_and_node_add(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, subtests: pytest.Subtests
 ) -> None:
-    cluster, ssh = two_nodes, serve_ssh(two_nodes, tmp_path, monkeypatch)
+    with new_lab("add", workers=1) as cluster:
+        ssh = serve_ssh(cluster, tmp_path, monkeypatch)
+        with subtests.test("streams"):
+            check_exec_port_forward_and_dashboard(cluster, ssh)
+        cluster.swarmpy("service", "rm", "web")
+        check_node_add_installs_and_joins(cluster, ssh, tmp_path)
+
+
+def check_exec_port_forward_and_dashboard(cluster: Cluster, ssh: Ssh) -> None:
     cluster.create("web", "--constraint", "node.hostname==w1")
     cluster.wait_running("web", 1)
     data = random.Random(1).randbytes(5_000_000)
@@ -120,13 +130,6 @@ def test_exec_port_forward_and_dashboard(
             assert (response.status, b"web" in response.read()) == (200, True)
     assert ssh.logins("m1") == 3
     wait_until(lambda: not ssh.processes(), 30, "no ssh process is left")
-
-
-@pytest.fixture
-def two_nodes() -> Iterator[Cluster]:
-    lab = labs.up(f"add-{os.getpid()}", print, managers=1, workers=1, owned=True)
-    yield Cluster(lab)
-    labs.down(lab.name, print)
 
 
 def make_bare(cluster: Cluster, ssh: Ssh, folder: Path) -> None:
@@ -164,13 +167,8 @@ def run_installed(site: Path, *words: str) -> tuple[CommandResult, set[bytes]]:
                 return subprocess.CompletedProcess(command, process.returncode, output), seen
 
 
-@pytest.mark.full
-@pytest.mark.timeout(900)
-def test_node_add_installs_and_joins(
-    two_nodes: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    cluster, site = two_nodes, tmp_path / "site"
-    ssh = serve_ssh(cluster, tmp_path, monkeypatch)
+def check_node_add_installs_and_joins(cluster: Cluster, ssh: Ssh, tmp_path: Path) -> None:
+    site = tmp_path / "site"
     zipfile.ZipFile(io.BytesIO(wheel.build_wheel())).extractall(site)  # a swarmpy without a checkout
     cluster.swarmpy("leave", node="w1")
     cluster.swarmpy("node", "rm", "--force", "w1")

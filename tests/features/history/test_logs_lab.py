@@ -2,18 +2,16 @@
 
 import hashlib
 import json
-import os
 import re
 import time
+from pathlib import Path
 
 import pytest
 
-from swarmpy.lab import lab as labs
 from tests.e2e.cluster import Cluster, wait_until
 from tests.e2e.outsider import Outsider
-from tests.e2e.private_labs import pair
+from tests.e2e.private_labs import new_lab
 
-__all__ = ["pair"]
 pytestmark = pytest.mark.lab
 
 COUNT = "i=0; while :; do i=$((i+1)); echo tick $i; usleep 100000; done"
@@ -78,8 +76,19 @@ def test_the_first_crash_is_found_after_the_service_is_gone(cluster: Cluster) ->
 
 
 @pytest.mark.full
-def test_a_search_prints_what_the_engine_would(pair: Cluster) -> None:
-    cluster = pair  # the shared cluster keeps the logs of other tests' services with these names
+@pytest.mark.timeout(400)
+def test_searches(tmp_path: Path, subtests: pytest.Subtests) -> None:
+    """Not in the shared cluster, which keeps the logs of other tests' services with these names."""
+    with new_lab("searches", workers=1) as cluster:
+        with subtests.test("requests"):
+            check_requests_outlast_their_route(cluster)
+        with subtests.test("owners"):
+            check_the_next_owner_of_a_name_reads_only_its_own(cluster, tmp_path)
+        with subtests.test("output"):
+            check_a_search_prints_what_the_engine_would(cluster)
+
+
+def check_a_search_prints_what_the_engine_would(cluster: Cluster) -> None:
     script = r"printf 'one\ntwo \377 <b>\n'; echo same; echo same; exec sleep 1000"
     variants = {
         "plain": (),
@@ -116,8 +125,7 @@ def test_a_search_prints_what_the_engine_would(pair: Cluster) -> None:
     )
 
 
-@pytest.mark.full
-def test_requests_outlast_their_route(cluster: Cluster) -> None:
+def check_requests_outlast_their_route(cluster: Cluster) -> None:
     cluster.create("visited", "--route", "kept.test,tls=off", "--stop-grace-period", "1ms")
     address = cluster.lab.node("w1").address
 
@@ -140,9 +148,7 @@ def test_requests_outlast_their_route(cluster: Cluster) -> None:
     assert len(requests("--since", "1h", "--tail", "2")) == 2
 
 
-@pytest.mark.full
-def test_the_next_owner_of_a_name_reads_only_its_own(pair: Cluster, tmp_path) -> None:
-    cluster = pair
+def check_the_next_owner_of_a_name_reads_only_its_own(cluster: Cluster, tmp_path: Path) -> None:
     cluster.swarmpy("swarm", "update", "--api-port", "2376")
 
     def deploy_as(name: str) -> Outsider:
@@ -162,9 +168,15 @@ def test_the_next_owner_of_a_name_reads_only_its_own(pair: Cluster, tmp_path) ->
     assert "needs the role admin" in second.swarmpy("system", "purge-logs", "reused", code=1).stderr
 
 
+@pytest.fixture
+def managers_and_worker():
+    with new_lab("lines", managers=3, workers=1) as cluster:
+        yield cluster
+
+
 @pytest.mark.full
-@pytest.mark.destructive
-def test_lines_outlast_a_lost_node_and_a_change_of_leader(cluster: Cluster) -> None:
+def test_lines_outlast_a_lost_node_and_a_change_of_leader(managers_and_worker: Cluster) -> None:
+    cluster = managers_and_worker
     leader = cluster.leader()
     other = next(name for name in cluster.managers if name != leader)
     start(cluster, "on-worker", COUNT)
@@ -203,11 +215,8 @@ def test_lines_outlast_a_lost_node_and_a_change_of_leader(cluster: Cluster) -> N
 
 @pytest.fixture
 def managers():
-    lab = labs.up(f"history-{os.getpid()}", print, managers=3, workers=0, owned=True)
-    try:
-        yield Cluster(lab)
-    finally:
-        labs.down(lab.name, print)
+    with new_lab("history", managers=3, workers=0) as cluster:
+        yield cluster
 
 
 @pytest.mark.full
