@@ -118,13 +118,7 @@ def captured_bytes(path: Path, expression: str) -> int:
     return len(subprocess.run(command, input=path.read_bytes(), capture_output=True, check=True).stdout)
 
 
-@pytest.mark.full
-@pytest.mark.engines
-@on_lab("m1,w1,w2")
-def test_stack_talks_and_moves_a_volume_across_nats_without_cleartext(
-    cluster: Cluster, tmp_path: Path
-) -> None:
-    deploy(cluster)
+def stack_talks_and_moves_a_volume_without_cleartext(cluster: Cluster, tmp_path: Path) -> None:
     row = wait_for_paths(cluster)["w1-w2"]
     assert (row["Via"], row["MTU"]) == (f"{address(cluster, 'w2')}:51820", "1420")
     assert f"client={address(cluster, 'c1')}" in wait_for_response(
@@ -140,6 +134,68 @@ def test_stack_talks_and_moves_a_volume_across_nats_without_cleartext(
     assert SECRET.encode() not in recording.read_bytes()
     between_workers = f"udp port 51820 and src {address(cluster, 'w2')} and dst {address(cluster, 'w1')}"
     assert captured_bytes(recording, between_workers) > 10000 * len(SECRET)
+
+
+def new_address_new_keys_and_reboot_heal(cluster: Cluster) -> None:
+    moved = labs.change_address(cluster.lab, cluster.lab.node("w1"))
+    seconds = wait_until(lambda: talks(cluster), 60, "store reaches web from its new address")
+    print(f"traffic passed {seconds:.1f} s after the address changed")
+    wait_until(lambda: paths(cluster)["m1-w1"]["Via"] == f"{moved}:51820", 60, "m1 sends to the new address")
+    wait_for_paths(cluster)
+
+    def keys() -> set[str]:
+        url = ("--unix-socket", "/run/swarmpy/swarmpy.sock", "http://localhost/swarmpy/v1/underlay")
+        return {
+            node["PublicKey"]
+            for node in json.loads(cluster.exec_on("m1", "curl", "-s", *url).stdout)["Nodes"]
+        }
+
+    old = keys()
+    cluster.swarmpy("swarm", "update", "--wireguard-rotate-keys")
+    assert len(keys() - old) == 3
+    seconds = wait_until(lambda: talks(cluster), 60, "store reaches web with the new keys")
+    print(f"traffic passed {seconds:.1f} s after the rotation")
+
+    cluster.kill("w2", "node")
+    cluster.start("w2", "node")
+    wait_until(lambda: talks(cluster), 90, "store reaches web after w2 has rebooted")
+    wait_for_paths(cluster)
+
+
+def removal_cuts_off(cluster: Cluster) -> None:
+    """Without its daemon, w1 keeps its tunnel and containers: only the other nodes can cut it off."""
+    tunnel_addresses = [
+        cluster.exec_on(node, "ip", "-br", "-4", "addr", "show", "swarmpy-wg")
+        .stdout.split()[2]
+        .partition("/")[0]
+        for node in ("m1", "w2")
+    ]
+
+    def answering() -> int:
+        ping = ("busybox", "ping", "-c", "2", "-W", "2")
+        return sum(not cluster.exec_on("w1", *ping, one, check=False).returncode for one in tunnel_addresses)
+
+    cluster.kill("w1", "daemon")
+    assert answering() == 2
+    cluster.swarmpy("node", "rm", "--force", "w1")
+    wait_until(lambda: answering() == 0, 30, "no node answers w1 in the tunnel")
+    assert not talks(cluster)
+    assert list(paths(cluster)) == ["m1-w2"]
+
+
+@pytest.mark.full
+@pytest.mark.engines
+@pytest.mark.timeout(600)
+@on_lab("m1,w1,w2")
+def test_a_stack_across_nats_is_private_and_heals_until_its_node_is_removed(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    deploy(cluster)
+    stack_talks_and_moves_a_volume_without_cleartext(cluster, tmp_path)
+    cluster.swarmpy("volume", "move", "app_data", "--to", "w1", seconds=90)
+    assert cluster.wait_running("app_store", 1)[0]["Node"] == "w1"
+    new_address_new_keys_and_reboot_heal(cluster)
+    removal_cuts_off(cluster)
 
 
 @pytest.mark.full
@@ -169,56 +225,8 @@ def test_manager_relays_where_hole_punching_fails_even_while_daemons_restart(
 
 
 @pytest.mark.full
-@on_lab("m1,w1,w2")
-def test_new_address_new_keys_and_reboot_heal_and_removal_cuts_off(cluster: Cluster) -> None:
-    deploy(cluster)
-    moved = labs.change_address(cluster.lab, cluster.lab.node("w1"))
-    seconds = wait_until(lambda: talks(cluster), 60, "store reaches web from its new address")
-    print(f"traffic passed {seconds:.1f} s after the address changed")
-    wait_until(lambda: paths(cluster)["m1-w1"]["Via"] == f"{moved}:51820", 60, "m1 sends to the new address")
-    wait_for_paths(cluster)
-
-    def keys() -> set[str]:
-        url = ("--unix-socket", "/run/swarmpy/swarmpy.sock", "http://localhost/swarmpy/v1/underlay")
-        return {
-            node["PublicKey"]
-            for node in json.loads(cluster.exec_on("m1", "curl", "-s", *url).stdout)["Nodes"]
-        }
-
-    old = keys()
-    cluster.swarmpy("swarm", "update", "--wireguard-rotate-keys")
-    assert len(keys() - old) == 3
-    seconds = wait_until(lambda: talks(cluster), 60, "store reaches web with the new keys")
-    print(f"traffic passed {seconds:.1f} s after the rotation")
-
-    cluster.kill("w2", "node")
-    cluster.start("w2", "node")
-    wait_until(lambda: talks(cluster), 90, "store reaches web after w2 has rebooted")
-    wait_for_paths(cluster)
-
-    # Without its daemon, w1 keeps its tunnel and containers: only the other nodes can cut it off.
-    tunnel_addresses = [
-        cluster.exec_on(node, "ip", "-br", "-4", "addr", "show", "swarmpy-wg")
-        .stdout.split()[2]
-        .partition("/")[0]
-        for node in ("m1", "w2")
-    ]
-
-    def answering() -> int:
-        ping = ("busybox", "ping", "-c", "2", "-W", "2")
-        return sum(not cluster.exec_on("w1", *ping, one, check=False).returncode for one in tunnel_addresses)
-
-    cluster.kill("w1", "daemon")
-    assert answering() == 2
-    cluster.swarmpy("node", "rm", "--force", "w1")
-    wait_until(lambda: answering() == 0, 30, "no node answers w1 in the tunnel")
-    assert not talks(cluster)
-    assert list(paths(cluster)) == ["m1-w2"]
-
-
-@pytest.mark.full
 @on_lab("", underlay="plain")
-def test_switches_both_ways_unless_the_port_is_blocked_port(cluster: Cluster, tmp_path: Path) -> None:
+def test_switches_both_ways_unless_the_port_is_blocked(cluster: Cluster, tmp_path: Path) -> None:
     def is_cleartext() -> bool:
         wait_until(lambda: talks(cluster), 60, "store reaches web")
         with capture(cluster, tmp_path / "pcap"):
