@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import os
 import shutil
 import socket
 import time
@@ -20,6 +19,7 @@ from swarmpy.lab import nodes
 from swarmpy.lab.layout import CLIENT
 from tests.cli.ssh.server import write_script
 from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.private_labs import new_lab
 from tests.features.addresses.lab_addresses import holders
 from tests.web.browser import CHROMIUM_FLAGS
 
@@ -80,13 +80,21 @@ def test_routes_and_ports_follow_the_address_through_a_drain(cluster: Cluster) -
         wait_until(lambda one=address: not holders(cluster, one, cluster.workers), 30, "it is released")
 
 
+@pytest.fixture(scope="module")
+def shared_trio() -> Iterator[Cluster]:
+    with new_lab("floating", managers=3, workers=0) as cluster:
+        yield cluster
+
+
 @pytest.fixture
-def trio() -> Iterator[Cluster]:
-    lab = labs.up(f"floating-{os.getpid()}", print, managers=3, workers=0, owned=True)
-    try:
-        yield Cluster(lab)
-    finally:
-        labs.down(lab.name, print)
+def trio(shared_trio: Cluster) -> Cluster:
+    """Three running managers, without the services and addresses of an earlier case."""
+    shared_trio.reset()
+    for address in shared_trio.swarmpy("address", "ls", "--format", "{{.Address}}").stdout.split():
+        shared_trio.swarmpy("address", "rm", address)
+        holding = partial(holders, shared_trio, address, shared_trio.managers)
+        wait_until(lambda holding=holding: not holding(), 30, "it is released")
+    return shared_trio
 
 
 @pytest.mark.full
