@@ -66,6 +66,12 @@ def test_a_drain_ends_although_no_replacement_becomes_healthy() -> None:
     assert run_seed("cluster", 151000647).violation is None
 
 
+@pytest.mark.full
+def test_a_snapshot_does_not_wait_for_a_removed_node() -> None:
+    """Two nodes whose joins were interrupted are removed while the second of two snapshots waits for them."""
+    assert run_seed("cluster", 151001454).violation is None
+
+
 def test_kill_during_request_is_not_a_crash() -> None:
     """Regression: a node killed while leaving was reported as having crashed."""
     stage = Simulation(1)

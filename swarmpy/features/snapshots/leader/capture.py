@@ -224,12 +224,14 @@ class Capture:
         return self._resources.state().nodes.get(node.id) or node
 
     async def _outlast_absence[T](self, node: Node, ask: Callable[[Node], Awaitable[T]]) -> T:
-        """Ask until the node answers, or has been silent for `MAX_ABSENCE`. Raises ClusterError."""
+        """Ask until the node answers, is removed, or is silent for `MAX_ABSENCE`. Raises ClusterError."""
         silent_since = self._resources.now()
         while True:
             try:
                 return await ask(self._current(node))
             except Unavailable:
+                if node.id not in self._resources.state().nodes:
+                    raise
                 if (status := self._current(node).status).state is NodeState.DOWN:
                     silent_since = min(silent_since, status.since)
                 if self._resources.now() - silent_since >= MAX_ABSENCE * SECOND:
