@@ -16,15 +16,37 @@ from swarmpy.features.snapshots.adapter.live_volumes import freezer as freezer_s
 from swarmpy.lab import nodes
 from tests import restic_servers as servers
 from tests.e2e.cluster import wait_until
+from tests.e2e.private_labs import new_lab
 from tests.e2e.snapshots import configure
 
 __all__ = ["configure"]
 
 pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.full]
-ON_W1 = ("--constraint", "node.hostname==w1")
+ON_W1 = ("--constraint", "node.hostname==w1", "--stop-signal=KILL")
 COUNTER = "n=0; while :; do n=$((n+1)); for v in a b; do echo $n >/$v/new; mv /$v/new /$v/n; done; done"
 """At any instant, /a/n is equal to /b/n or one ahead."""
 PROBE = ("--health-cmd", "true", "--health-interval", "200ms", "--health-retries", "1")
+
+
+@pytest.fixture(scope="module")
+def lab():
+    with new_lab("snapshots", managers=2, workers=1) as cluster:
+        snapshot(cluster, "configure", "--disable")
+        yield cluster
+
+
+@pytest.fixture
+def cluster(lab):
+    """The module's lab, with no services, no volumes and no repository."""
+
+    def has_no_volumes():
+        if names := lab.swarmpy("volume", "ls", "--format={{.Name}}").stdout.split():
+            lab.swarmpy("volume", "rm", "--force", "--no-snapshot", *names, check=False)
+        return not names
+
+    yield lab
+    lab.reset()
+    wait_until(has_no_volumes, 30, "the volumes are removed")
 
 
 def snapshot(cluster, *args, check=True):
@@ -40,15 +62,7 @@ def restic(directory, *args, volume=""):
 
 def start_counter(cluster, prefix):
     mounts = [f"--mount=src={prefix}-{name},dst=/{name}" for name in "ab"]
-    cluster.create(
-        "counter",
-        *mounts,
-        *ON_W1,
-        *PROBE,
-        "--limit-cpu=0.1",
-        "--stop-signal=KILL",
-        command=("sh", "-c", COUNTER),
-    )
+    cluster.create("counter", *mounts, *ON_W1, *PROBE, "--limit-cpu=0.1", command=("sh", "-c", COUNTER))
     return cluster.wait_running("counter", 1)
 
 
@@ -57,7 +71,6 @@ def last_snapshots(cluster):
     return dict(row.split(" ", 1) for row in rows)
 
 
-@pytest.mark.destructive
 def test_snapshots_are_consistent_and_truthful(cluster, configure, tmp_path):
     (task,) = start_counter(cluster, "pair")
     cluster.create(
@@ -97,9 +110,8 @@ def test_snapshots_are_consistent_and_truthful(cluster, configure, tmp_path):
 
 def test_half_written_files_block_neither_restores_nor_snapshots(cluster, configure, tmp_path):
     for node in ("m1", "w1"):
-        cluster.create(
-            f"torn-{node}", f"--mount=src=torn-{node},dst=/data", f"--constraint=node.hostname=={node}"
-        )
+        flags = f"--mount=src=torn-{node},dst=/data", f"--constraint=node.hostname=={node}"
+        cluster.create(f"torn-{node}", *flags, "--stop-signal=KILL")
         cluster.wait_running(f"torn-{node}", 1)
         cluster.exec_on(node, "touch", f"/var/lib/docker/volumes/torn-{node}/_data/file")
     configure(servers.path_repository(tmp_path))
@@ -166,7 +178,6 @@ def test_nodes_reach_a_server_and_keep_no_credentials(cluster, configure, server
         assert not found.stdout
 
 
-@pytest.mark.destructive
 @pytest.mark.parametrize("with_freezer", [False, True])
 def test_a_freeze_ends_when_the_daemon_is_killed(
     cluster, configure, patience_with_nodes, tmp_path, with_freezer
@@ -181,9 +192,13 @@ def test_a_freeze_ends_when_the_daemon_is_killed(
                     return int(child)
         return None
 
+    def listed():
+        return set(snapshot(cluster, "ls", "--format={{.ID}} {{.Status}}").stdout.splitlines())
+
     (task,) = start_counter(cluster, "killed")
     daemon = nodes.find_program(cluster.lab, cluster.lab.node("w1"), "daemon").pid
     configure(servers.path_repository(tmp_path), "--freeze-timeout", "5m")
+    earlier = listed()
     snapshot(cluster, "configure", "--schedule", "* * * * *")  # in case this misses the first freeze
     snapshot(cluster, "create", "--detach")
     while not (freezer := find_freezer()):
@@ -198,11 +213,10 @@ def test_a_freeze_ends_when_the_daemon_is_killed(
         cluster.start("w1", "daemon")
     wait_until(lambda: not paused(), 60, "the task is thawed")
     outcome = "complete" if with_freezer else "partial"  # it waits for a daemon that returns
-    wait_until(lambda: outcome in snapshot(cluster, "ls").stdout, 120, f"the snapshot is {outcome}")
+    wait_until(lambda: any(outcome in row for row in listed() - earlier), 120, f"the snapshot is {outcome}")
     assert [one["ID"] for one in cluster.tasks("counter")] == [task["ID"]]
 
 
-@pytest.mark.destructive
 def test_a_freeze_ends_while_the_engine_hangs(cluster):
     start_counter(cluster, "hung")
     (container,), node = cluster.container_ids("counter", "w1"), cluster.lab.node("w1")

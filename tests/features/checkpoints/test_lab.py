@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
+from tests.e2e.private_labs import new_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(600)]
 
@@ -60,7 +61,7 @@ class Forge:
         assert page.stdout == "served\n"
         [aside] = re.findall(r"kept in volume (\S+)", self.run("explain", WEB))
         assert "v3" in self.files(aside)
-        self.run("volume", "rm", "--force", aside)
+        self.run("volume", "rm", "--force", "--no-snapshot", aside)
 
     def start_unready_version(self) -> str:
         """Return the name of a container that has migrated the data, and listens on another port."""
@@ -71,21 +72,28 @@ class Forge:
         return self.engine(*listing).strip()
 
 
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with new_lab("checkpoints", workers=0) as made:
+        yield made
+
+
 @pytest.fixture
 def forge(cluster: Cluster, tmp_path: Path) -> Iterator[Forge]:
     made = Forge(cluster, tmp_path)
     made.deploy(GOOD)
     yield made
-    cluster.reset()
-    removal = ("volume", "rm", "--force", VOLUME)
+    cluster.clean_up()
+    removal = ("volume", "rm", "--force", "--no-snapshot", VOLUME)
     wait_until(lambda: cluster.swarmpy(*removal, check=False).returncode == 0, 30, "the volume is removed")
 
 
 @pytest.mark.engines
 def test_a_failed_migration_undoes_itself(forge: Forge) -> None:
     forge.run("exec", WEB, "touch", "/data/note")
-    for flags in ((), ("--atomic",)):
-        assert "its data was put back too" in forge.deploy(EXITS, *flags, status=1)
+    with_system_file = {"volumes": ["data:/data", "/etc/localtime:/etc/localtime"]}
+    for flags, settings in (((), {}), (("--atomic",), {}), ((), with_system_file)):
+        assert "its data was put back too" in forge.deploy(EXITS, *flags, status=1, **settings)
         forge.assert_restored()
     check = {"test": "wget -q -O- 127.0.0.1/missing", "interval": "1s", "retries": 2}
     forge.deploy("touch /data/v3; exec httpd -f -h /data", healthcheck=check, status=1)
@@ -106,12 +114,6 @@ def test_a_later_snapshot_reuses_the_one_copy_and_the_checkpoint_comes_back_from
     forge.run("service", "restore", WEB)
     forge.assert_restored()
     assert forge.files() == {"index.html", "note"}
-
-
-def test_a_writable_system_file_does_not_prevent_the_undo(forge: Forge) -> None:
-    volumes = ["data:/data", "/etc/localtime:/etc/localtime"]
-    assert "its data was put back too" in forge.deploy(EXITS, volumes=volumes, status=1)
-    forge.assert_restored()
 
 
 def forward_a_port(forge: Forge, _name: str) -> None:
@@ -163,7 +165,6 @@ def check_way(forge: Forge, way: str) -> None:
 
 
 @pytest.mark.engines
-@pytest.mark.destructive
 def test_data_that_may_have_been_reached_is_put_back_only_on_request(forge: Forge) -> None:
     for way in WAYS:
         check_way(forge, way)
