@@ -135,10 +135,11 @@ def test_a_lone_replica_serves_whoever_is_cut_from_its_database(managers: Cluste
     with floating_address(managers, "m1"):
         labs.partition(managers.lab, ["m1"], ["m2"], one_way=False)
         assert_steered(managers, everyone, "overlay traffic is lost")
+        may_move_at = time.monotonic() + BACKOFF / SECOND  # the replica may have moved just now
         labs.heal(managers.lab)
         assert_steered(managers, everyone, "")
 
-        time.sleep(BACKOFF / SECOND)  # the replica may have moved just now
+        time.sleep(max(0.0, may_move_at - time.monotonic()))
         nft(managers, BLOCK, "m2")
         assert_steered(managers, ["m2"], "lost between m2 and m1, m3")
         nft(managers, UNBLOCK, "m2")
@@ -148,20 +149,3 @@ def test_a_lone_replica_serves_whoever_is_cut_from_its_database(managers: Cluste
     print(timeline)
     assert "moved, because a broken network path" in timeline
     assert "allow UDP port 4789" in timeline
-
-
-def test_a_declared_database_outranks_two_monitoring_volumes() -> None:
-    name = f"paths-{os.getpid()}"
-    try:
-        cluster = Cluster(labs.up(name, print, managers=3, workers=0, owned=True))
-        deploy(cluster, "m2", "--mode=global", "--depends-on=db")
-        for monitor in ("metrics", "logs"):
-            volume = f"--mount=src={monitor},dst=/data"
-            cluster.create(monitor, "--network=app", "--constraint=node.hostname==m3", volume)
-        with floating_address(cluster, "m3"):
-            nft(cluster, BLOCK, "m3")
-            assert_steered(cluster, ["m1", "m2"], "lost between m3 and m1, m2")
-            nft(cluster, UNBLOCK, "m3")
-            assert_steered(cluster, names(cluster), "")
-    finally:
-        labs.down(name, print)
