@@ -1,6 +1,7 @@
 """A typical developer's Compose file deploys as it is, and keeps the data of Redis and PostgreSQL."""
 
 import shutil
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,7 @@ import pytest
 from tests.applications import catalog
 from tests.applications.deployment import STACK, Deployment, provide_images
 from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.private_labs import new_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.applications, pytest.mark.timeout(600)]
 
@@ -46,7 +48,12 @@ volumes:
 REDIS = "import redis; server = redis.Redis('shop-redis'); print(server.{})"
 
 
-@pytest.mark.destructive
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with new_lab("developer", workers=1) as made:
+        yield made
+
+
 def test_data_survives_an_update_a_drain_and_the_removal_of_the_stack(
     cluster: Cluster, tmp_path: Path
 ) -> None:

@@ -88,7 +88,7 @@ def tell_redis(site: Site, *lines: str) -> None:
     site.run("exec", f"{STACK}_redis", "sh", "-c", f"printf '{text}' | nc 127.0.0.1 6379")
 
 
-@pytest.mark.parametrize("site", [3], indirect=True)
+@pytest.mark.parametrize("site", [1], indirect=True)
 def test_a_redis_outage_a_table_lock_and_a_power_cut(site: Site, tmp_path) -> None:
     follow(site, tmp_path)
     wait_until(lambda: "schema" in visit(site), 120, "the site answers")
