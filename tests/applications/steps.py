@@ -90,10 +90,10 @@ def drain(deployment: Deployment) -> None:
         deployment.swarmpy("node", "update", "--availability", "active", node)
 
 
-def good_behind(deployment: Deployment) -> None:
+def slow_behind(deployment: Deployment) -> None:
     """nginx keeps running, and serves the new release's static files and the uploads."""
     front = deployment.tasks("front")
-    deployment.release_good()
+    slow(deployment)
     assert deployment.tasks("front") == front
     assert {one.body for one in deployment.client.get("/static/RELEASE")} == {deployment.good_releases[-1]}
     assert {one.body for one in deployment.client.get("/uploads/note-0")} == {text_of("note-0")}
@@ -154,9 +154,8 @@ STEPS: dict[str, Callable[[Deployment], None]] = {
     for step in (good, migration, crash, errors, write_errors, atomic, slow, scale, rollback, drain)
 }
 BEHIND_STEPS: dict[str, Callable[[Deployment], None]] = {
-    "good": good_behind,
+    "slow": slow_behind,
     "write_errors": write_errors_behind,
     "drain": drain_database,
-    "slow": slow,
 }
 """For an application behind nginx."""

@@ -15,26 +15,12 @@ from tests.e2e.cluster import Cluster, wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.applications, pytest.mark.timeout(600)]
 
-ONE_REPLICA = "good,migration,crash,errors,write_errors,atomic,slow,rollback,drain"
-THREE_REPLICAS = "scale,crash,write_errors,slow,rollback,drain"
-PLAN = os.environ.get("SWARMPY_STEPS", f"{ONE_REPLICA},{THREE_REPLICAS}")
-
-
-def test_django_survives_a_migration_and_a_crash(cluster: Cluster, tmp_path: Path) -> None:
-    with deployed(cluster, catalog.DJANGO, tmp_path) as deployment:
-        for name in ("migration", "crash"):
-            with deployment.step(name):
-                STEPS[name](deployment)
-        deployment.assert_nothing_lost()
-    cluster.reset()
-    for name in ("media", "queue", "data"):
-        remove_volume(cluster, f"{STACK}_{name}")
-
-
-def remove_volume(cluster: Cluster, name: str) -> None:
-    """The managers learn of a task's end some time after its container has stopped."""
-    command = ("volume", "rm", "--force", name)
-    wait_until(lambda: cluster.swarmpy(*command, check=False).returncode == 0, 30, f"{name} is removed")
+PLANS = {
+    "django": "good,migration,crash,errors,write_errors,slow,rollback,drain,scale,drain",
+    "node": "migration,crash,errors,write_errors,atomic,slow,rollback,drain,scale,drain",
+    "php": "migration,crash,errors,slow,drain,scale,crash,write_errors,slow,rollback,drain",
+}
+"""From `scale` on there are three replicas. Only PHP's are on different nodes, and only Node.js is a single writer."""
 
 
 @pytest.mark.timeout(1500)
@@ -42,7 +28,7 @@ def remove_volume(cluster: Cluster, name: str) -> None:
 def test_no_request_fails(
     three_nodes: Cluster, application: catalog.Application, tmp_path: Path, subtests: pytest.Subtests
 ) -> None:
-    steps = [STEPS[name] for name in PLAN.split(",")]
+    steps = [STEPS[name] for name in os.environ.get("SWARMPY_STEPS", PLANS[application.name]).split(",")]
     with deployed(three_nodes, application, tmp_path) as deployment:
         for step in steps:
             with subtests.test(step.__name__), deployment.step(step.__name__):

@@ -25,10 +25,12 @@ pytestmark = [
 ]
 
 PLANS = {
-    "isso": "migration,crash,errors,write_errors,good,slow,rollback,drain,scale",
-    "vite": "scale,migration,crash,errors,write_errors,good,slow,rollback,drain",
+    "isso": "migration,crash,errors,write_errors",
+    "vite": "scale,write_errors,rollback",
+    "nginx-gunicorn": "slow,write_errors,drain",
+    "nginx-fpm": "unvisited,slow,drain",
 }
-"""Every push is atomic, so the step `atomic` is the same as `crash`."""
+"""The steps whose outcome depends on the application. test_applications.py takes others through all steps."""
 
 
 class PushedDeployment(Deployment):
@@ -99,7 +101,7 @@ def test_an_application_behind_nginx_is_released_safely(
     ca_file = tmp_path / "ca.pem"
     ca_file.write_text(site.cluster.swarmpy("swarm", "ca", "--internal").stdout)
     deployment = PushedDeployment(site, application)
-    names = os.environ.get("SWARMPY_STEPS", ",".join(["unvisited", *BEHIND_STEPS])).split(",")
+    names = os.environ.get("SWARMPY_STEPS", PLANS[application.name]).split(",")
     if "unvisited" in names:
         names.remove("unvisited")
         with subtests.test("unvisited"):
