@@ -83,6 +83,7 @@ def test_data_survives_an_update_a_drain_and_the_removal_of_the_stack(
     project = tmp_path / "shop"
     shutil.copytree(catalog.PROJECTS / "django", project)
     (project / "compose.yaml").write_text(COMPOSE)
+    (project / ".dockerignore").write_text("app.env\n")
     provide_images(cluster, catalog.DJANGO, tmp_path)
     deployment = Deployment(cluster, catalog.DJANGO, project)
 
