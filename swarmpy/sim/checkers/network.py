@@ -19,7 +19,6 @@ from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.disk import SimStorage
 from swarmpy.sim.fakes.environment import SimMachine, Simulation
-from swarmpy.sim.runtime.network import LinkConditions
 from swarmpy.state.cluster_state import ClusterState
 
 NODE_LABEL = "com.docker.swarm.node.id"
@@ -308,11 +307,10 @@ class NetworkChecker(Checker):
         if session is None or session.suspect:
             return False
         net = self.sim.net
-        default = LinkConditions()
         if machine is leader:  # partitions do not affect loopback traffic, but packet loss does
-            return net.link(machine.host, machine.host) == default
+            return net.is_healthy(machine.host, machine.host)
         return all(
-            not net.is_blocked(one.host, other.host) and net.link(one.host, other.host) == default
+            not net.is_blocked(one.host, other.host) and net.is_healthy(one.host, other.host)
             for one, other in ((machine, leader), (leader, machine))
         )
 

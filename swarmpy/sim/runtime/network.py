@@ -78,6 +78,7 @@ class SimNet:
         callback that it returns is called afterwards.
         """
         self._blocked_pairs: dict[tuple[str, str], int] = {}
+        self._retransmits_until: dict[tuple[str, str], float] = {}
         self._last_id = 0
 
     # ------------------------------------------------------------ delivery
@@ -110,7 +111,14 @@ class SimNet:
             while rng.random() < link.loss and resend < 4:
                 delay += resend
                 resend *= 2
+                known = self._retransmits_until.get((source, target), 0.0)
+                self._retransmits_until[source, target] = max(known, self.loop.now + delay)
         return delay
+
+    def is_healthy(self, source: str, target: str) -> bool:
+        """Whether the link has no fault, and no packet that it lost is still to be retransmitted."""
+        is_retransmitting = self.loop.now < self._retransmits_until.get((source, target), 0.0)
+        return self.link(source, target) == LinkConditions() and not is_retransmitting
 
     def schedule(self, delay: float, action: Callable[..., None], *args: Any) -> None:
         """Schedule `action` outside any simulated process."""
