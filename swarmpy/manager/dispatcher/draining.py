@@ -15,6 +15,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.network import draining, transfers
 from swarmpy.plan.network.gaps import needs_withdrawal
+from swarmpy.plan.nodes.status import has_connected
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.ports import Clock
 from swarmpy.state.cluster_state import ClusterState
@@ -178,6 +179,8 @@ class DrainTracker:
 
     def _may_route_traffic(self, now: float, state: ClusterState, node_id: str) -> bool:
         node = state.nodes[node_id]
+        if not has_connected(node):
+            return False
         down_now = node.status.state is NodeState.DOWN
         if down_now and node.description.unconfirmed:  # it was lost before the restore
             return False

@@ -8,6 +8,7 @@ from swarmpy.model import status_text
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
 from swarmpy.plan.nodes.liveness import MAX_EXTENDED_TIMEOUT
+from swarmpy.plan.nodes.status import has_connected
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -18,8 +19,7 @@ def may_return(now: int, node: Node, addresses: Collection[str]) -> bool:
     The time limit is for a node that did move, and whose old address now belongs to another host.
     """
     status = node.status
-    never_connected = not node.description.engine_version
-    if never_connected or status.address in addresses or status.state is NodeState.DOWN:
+    if not has_connected(node) or status.address in addresses or status.state is NodeState.DOWN:
         return False
     return status.state is NodeState.READY or now - status.since < MAX_EXTENDED_TIMEOUT
 

@@ -17,6 +17,11 @@ from swarmpy.state.cluster_state import ClusterState
 FLAPPING_LOSSES = 2
 
 
+def has_connected(node: Node) -> bool:
+    """Return whether the node has ever had a session. An interrupted join leaves one that has not."""
+    return bool(node.description.engine_version)
+
+
 def is_reachable(node: Node | None) -> bool:
     """Return whether the node exists and is not down."""
     return node is not None and node.status.state != NodeState.DOWN

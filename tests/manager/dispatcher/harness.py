@@ -39,7 +39,8 @@ class Cluster(WriterHarness):
 
     def dial(self, node_id: str, hello: dict[str, object] | None = None) -> tuple[Pipe, asyncio.Task[None]]:
         near, far = pipe(Peer(node_id, "worker", "c", "2", "10.0.0.2"), LEADER_PEER)
-        body = hello or m.to_body(m.Hello(node_id=node_id, description=NodeDescription(hostname=node_id)))
+        description = NodeDescription(hostname=node_id, engine_version="28.5.0")
+        body = hello or m.to_body(m.Hello(node_id=node_id, description=description))
 
         async def serve() -> None:
             try:

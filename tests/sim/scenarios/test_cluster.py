@@ -61,15 +61,18 @@ def test_lost_observation_is_retried() -> None:
 
 
 @pytest.mark.full
-def test_a_drain_ends_although_no_replacement_becomes_healthy() -> None:
-    """The first move waits two minutes for its replacement's health check, and the next move waits for it."""
-    assert run_seed("cluster", 151000647).violation is None
-
-
-@pytest.mark.full
-def test_a_snapshot_does_not_wait_for_a_removed_node() -> None:
-    """Two nodes whose joins were interrupted are removed while the second of two snapshots waits for them."""
-    assert run_seed("cluster", 151001454).violation is None
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(151000647, id="a drain ends although no replacement becomes healthy"),
+        pytest.param(151001454, id="a snapshot does not wait for a removed node"),
+        pytest.param(151001628, id="no stop waits for a node that has never connected"),
+        pytest.param(151001772, id="tables arrive late after five retransmissions"),
+    ],
+)
+def test_rare_waits_end_in_time(seed: int) -> None:
+    outcome = run_seed("cluster", seed)
+    assert outcome.violation is None, f"{outcome.violation}"
 
 
 def test_kill_during_request_is_not_a_crash() -> None:
