@@ -109,7 +109,7 @@ def test_every_recipe(shop):
     migration, password, copy, switch = blocks("postgresql.md")
     dump, load = blocks("stateful-services.md")[0].split("\n", 1)
     shop.sh("echo correct horse battery >key")
-    shop.sh('swarmpy snapshot configure --schedule none --repo "$PWD/snapshots" --password-file key')
+    shop.sh('swarmpy snapshot configure --schedule none --repo "$PWD/snapshots" --password-file key --force')
     shop.sh("swarmpy snapshot create")
 
     column = "ALTER TABLE orders ADD IF NOT EXISTS amount int DEFAULT 1;\n"
