@@ -43,6 +43,7 @@ def test_cluster_serves_again_after_all_managers_are_destroyed(
 ) -> None:
     file, address = tmp_path / "cluster.backup", lambda name: cluster.lab.node(name).address
     cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "30s")
+    cluster.swarmpy("snapshot", "configure", "--repo=built-in")  # another case may have turned them off
     cluster.swarmpy("leave", node="w2")  # it plays the new machine
     cluster.swarmpy("node", "rm", "--force", "w2")
     cluster.swarmpy("init", node="w2")
@@ -73,7 +74,8 @@ def test_cluster_serves_again_after_all_managers_are_destroyed(
     assert cluster.exec_on("w2", "ls", "/var/lib/swarmpy").stdout == ""
 
     printed = cluster.swarmpy("restore", *key, str(file), node="w2").stdout
-    reconnect, remove = (line.split() for line in re.findall(r"^    swarmpy (.*)$", printed, re.MULTILINE))
+    resume, reconnect, remove = map(str.split, re.findall(r"^    swarmpy (.*)$", printed, re.MULTILINE))
+    assert resume == ["snapshot", "configure", "--resume"]
     assert reconnect == ["node", "reconnect", f"{address('w2')}:2377"]
     assert cluster.nodes("w2")["w1"]["Status"] == "Unknown"
     for name in before:

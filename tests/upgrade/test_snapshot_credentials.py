@@ -24,7 +24,7 @@ def test_old_and_new_snapshots_go_through_the_gateway(lab):
 
     def restored():
         write("lost")
-        cluster.swarmpy("snapshot", "restore", "--overwrite", "notes", seconds=200)
+        cluster.swarmpy("snapshot", "restore", "--overwrite", "--no-snapshot", "notes", seconds=200)
         cluster.wait_running("notes", 1)
         return cluster.swarmpy("exec", "notes", "cat", "/data/file").stdout.strip()
 
