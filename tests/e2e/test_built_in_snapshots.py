@@ -19,9 +19,8 @@ def shell(cluster, script, service="db", **options):
 
 def start_database(cluster, node):
     """Return the digest of its data. It is tied to the node only by its volume."""
-    cluster.create(
-        "db", f"--constraint=node.hostname=={node}", "--mount=src=data,dst=/data", "--stop-signal=KILL"
-    )
+    flags = "--mount=src=data,dst=/data", "--stop-signal=KILL", "--update-monitor=1s"
+    cluster.create("db", f"--constraint=node.hostname=={node}", *flags)
     cluster.wait_running("db", 1, seconds=90)
     cluster.swarmpy("service", "update", f"--constraint-rm=node.hostname=={node}", "db", seconds=120)
     return shell(cluster, "head -c 20000000 /dev/urandom >/data/file; sha256sum /data/file")
@@ -46,12 +45,24 @@ def lose(cluster, node):
     wait_until(lambda: cluster.nodes()[node]["Status"] == "Down", 60, f"{node} is down")
 
 
-def test_mistakes_and_lost_workers(tmp_path):
+def check_without_restic(cluster, digest):
+    with cluster.without_program("w1", "restic"):
+        failed = cluster.swarmpy("snapshot", "create", check=False, seconds=120)
+        assert (failed.returncode, "restic is not installed" in failed.stderr) == (1, True)
+        assert "restic is not installed" in cluster.swarmpy("doctor", "--cluster", check=False).stdout
+        release = cluster.swarmpy("service", "update", "--image", WEB_2, "db", seconds=120)
+        assert "no snapshot was taken" not in release.stdout + release.stderr, "it has a local copy"
+        wait_for_data(cluster, digest)
+
+
+def test_missing_programs_mistakes_and_lost_workers():
     with new_lab("built-in", workers=3) as cluster:
         everyone = ["m1", "w1", "w2", "w3"]
         digest = start_database(cluster, "w1")
         assert not cluster.swarmpy("snapshot", "ls", "-q").stderr
-        cluster.swarmpy("snapshot", "create", seconds=120)
+        with cluster.without_program("m1", "rclone"):
+            check_without_restic(cluster, digest)
+            cluster.swarmpy("snapshot", "create", seconds=120)
         first = holders(cluster, "volumes/*/data/*", everyone)
         assert len(first) == 2
         assert "w1" not in first
@@ -120,7 +131,7 @@ def test_the_only_manager_is_lost(tmp_path):
         cluster.create("own", "--constraint=node.hostname==w1", *mounts, "--stop-signal=KILL")
         cluster.wait_running("own", 1, seconds=90)
         shell(cluster, "echo old | tee /data/file /files/file", "own")
-        cluster.swarmpy("snapshot", "create", seconds=120)
+        old = cluster.swarmpy("snapshot", "create", "-q", seconds=120).stdout.strip()
         shell(cluster, "echo new | tee /data/file /files/file", "own")
         assert "swarmpy snapshot password" in cluster.swarmpy("status", check=False).stdout
         (tmp_path / "password").write_text(cluster.swarmpy("snapshot", "password").stdout)
@@ -135,18 +146,7 @@ def test_the_only_manager_is_lost(tmp_path):
         cluster.swarmpy("service", "scale", "pushed=1", node="w1")
         cluster.swarmpy("node", "rm", "m1", node="w1")
         cluster.swarmpy("snapshot", "configure", "--resume", node="w1")
-        cluster.swarmpy("snapshot", "create", node="w1", seconds=120)
-        assert len(cluster.swarmpy("snapshot", "ls", "-q", node="w1").stdout.split()) >= 2
-
-
-def test_nodes_without_restic_or_rclone():
-    with new_lab("built-in", workers=1) as cluster, cluster.without_program("m1", "rclone"):
-        with cluster.without_program("w1", "restic"):
-            digest = start_database(cluster, "w1")
-            failed = cluster.swarmpy("snapshot", "create", check=False, seconds=120)
-            assert (failed.returncode, "restic is not installed" in failed.stderr) == (1, True)
-            assert "restic is not installed" in cluster.swarmpy("doctor", "--cluster", check=False).stdout
-            release = cluster.swarmpy("service", "update", "--image", WEB_2, "db", seconds=120)
-            assert "no snapshot was taken" not in release.stdout + release.stderr, "it has a local copy"
-            wait_for_data(cluster, digest)
-        cluster.swarmpy("snapshot", "create", seconds=120)
+        new = cluster.swarmpy("snapshot", "create", "-q", node="w1", seconds=120).stdout.strip()
+        listing = cluster.swarmpy("snapshot", "ls", "--format={{.ID}} {{.Status}}", node="w1").stdout
+        assert f"{old} partial" in listing, "only m1 had the snapshots of w1's data"
+        assert f"{new} complete" in listing
