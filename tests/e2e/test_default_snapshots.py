@@ -120,6 +120,7 @@ def test_snapshots_fail_no_write_on_a_disk_that_fills():
 
     with new_lab("filling", workers=0) as cluster:
         move_to_small_disk(cluster, "m1", 700)
+        cluster.exec_on("m1", "fallocate", "--length=300M", "/run/small/other")
         cluster.create("db", "--mount=src=data,dst=/data", "--stop-signal=KILL")
         cluster.wait_running("db", 1, seconds=90)
         (container,) = cluster.container_ids("db", "m1")

@@ -1,4 +1,4 @@
-"""A lab with two workers is destroyed and recovered from an S3 server: from new snapshots, and 0.3.0's."""
+"""A lab is destroyed and recovered from an S3 server that has snapshots of 0.3.0 and new ones."""
 
 import json
 import socket
@@ -107,26 +107,20 @@ def recover(storage, directory, expected, *flags):
             assert {node: shell(cluster, node, DESCRIBE) for node in WORKERS} == expected
 
 
-def test_from_new_snapshots(storage, tmp_path):
-    with (
-        new_lab("original", workers=2) as cluster,
-        reachable(cluster, storage, "127.0.0.1", tmp_path) as repository,
-    ):
-        expected = start_services(cluster)
+def check_new_snapshot(cluster, storage, directory):
+    """Only the manager can reach the storage, and plain restic restores what a worker has stored."""
+    with reachable(cluster, storage, "127.0.0.1", directory) as repository:
         configured = cluster.swarmpy("snapshot", "configure", "--repo", *repository, seconds=200)
         assert "works from m1, w1, w2" in configured.stdout
+        shell(cluster, "w1", "head -c 20000000 /dev/urandom >/data/file")
         cluster.swarmpy("snapshot", "create", seconds=240)
-    recover(storage, tmp_path, expected)
-
-    volume = latest_volumes(storage)["w1"]
-    restic(
-        storage, "restore", volume["restic_id"], "--target", tmp_path / "out", directory=volume["directory"]
-    )
-    digest = subprocess.check_output(["sha256sum", tmp_path / "out/_data/file"], text=True).split()[0]
-    assert expected["w1"].startswith(digest)
+    volume, out = latest_volumes(storage)["w1"], directory / "out"
+    restic(storage, "restore", volume["restic_id"], "--target", out, directory=volume["directory"])
+    digest = subprocess.check_output(["sha256sum", out / "_data/file"], text=True).split()[0]
+    assert shell(cluster, "w1", DESCRIBE).startswith(digest)
 
 
-def test_from_snapshots_of_0_3(storage, tmp_path):
+def test_from_snapshots_of_0_3_beside_new_ones(storage, tmp_path):
     with new_lab("original", workers=2, with_cluster=False) as cluster:
         release.form(cluster.lab, release.check_out(cluster.lab.folder / "release", "0.3.0"))
         expected = start_services(cluster)
@@ -144,4 +138,5 @@ def test_from_snapshots_of_0_3(storage, tmp_path):
                 shell(cluster, node, "echo later >/data/file")
             cluster.swarmpy("snapshot", "create", seconds=240)
             assert [bool(volume["directory"]) for volume in latest_volumes(storage).values()] == [True, True]
+        check_new_snapshot(cluster, storage, tmp_path)
     recover(storage, tmp_path, expected, f"--at={started['started_at'] // 10**9}")

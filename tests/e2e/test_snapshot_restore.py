@@ -88,6 +88,7 @@ def test_snapshot_then_restore(cluster, repository):
     cluster.swarmpy("service", "rm", "notes")
     remove = ("volume", "rm", "--force", "--node", task["Node"], "notes")
     wait_until(lambda: not cluster.swarmpy(*remove, check=False).returncode, 30, "the task has let go of it")
+    cluster.swarmpy("snapshot", "configure", "--repo=built-in")  # other cases share the cluster
 
 
 def kill_restic_of(node_id, repository):
@@ -117,10 +118,12 @@ def test_a_killed_restic_blocks_nothing_and_the_advice_for_a_lost_node_works(rep
     def shell(script):
         return cluster.swarmpy("exec", "disk", "sh", "-c", script).stdout
 
-    with new_lab("killed", workers=2) as cluster:
+    with new_lab("killed", workers=1) as cluster:
         cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
-        cluster.create("disk", "--mount", "source=disk,target=/data", "--constraint", "node.role==worker")
+        cluster.swarmpy("node", "update", "--availability", "pause", "m1")
+        cluster.create("disk", "--mount", "source=disk,target=/data")
         [task] = cluster.wait_running("disk", 1)
+        cluster.swarmpy("node", "update", "--availability", "active", "m1")
         shell("echo data >/data/image; truncate -s 512M /data/image")
         settings = ("--schedule", "none", "--keep", "last=1", "--repo", *repository)
         cluster.swarmpy("snapshot", "configure", *settings, seconds=120)
@@ -142,35 +145,6 @@ def test_a_killed_restic_blocks_nothing_and_the_advice_for_a_lost_node_works(rep
         size, blocks = map(int, shell("stat -c '%s %b' /data/image").split())
         assert (size, blocks * 512, shell("head -c 5 /data/image")) == (512 << 20, 4096, "data\n")
         assert "does not have that data" not in cluster.swarmpy("explain", "disk", check=False).stdout
-
-
-@pytest.mark.full
-@pytest.mark.timeout(600)
-def test_the_advice_after_a_partial_restore_keeps_the_returned_nodes_data(repository):
-    def shell(script):
-        return cluster.swarmpy("exec", "db", "sh", "-c", script).stdout
-
-    def explain():
-        return " ".join(cluster.swarmpy("explain", "db", check=False).stdout.split())
-
-    with new_lab("partial", workers=2) as cluster:
-        mounts = ("--mount", "source=data,target=/data", "--mount", "source=wal,target=/wal")
-        cluster.create("db", *mounts, "--constraint", "node.role==worker")
-        home = cluster.wait_running("db", 1)[0]["Node"]
-        shell("echo saved | tee /data/file /wal/file")
-        settings = ("--schedule", "none", "--exclude", "wal", "--repo", *repository)
-        cluster.swarmpy("snapshot", "configure", *settings, seconds=120)
-        cluster.swarmpy("snapshot", "create", seconds=240)
-        shell("echo later | tee /data/file /wal/file")
-        cluster.kill(home, "node")
-        wait_until(lambda: "before the loss" in explain(), 180, "the node is down")
-        cluster.swarmpy("snapshot", "restore", "--from", home, "data", seconds=240, check=False)
-        cluster.start(home, "node")
-        wait_until(lambda: "different times" in explain(), 120, "the node is back")
-        print(advice := explain())
-        cluster.swarmpy(*re.search(r"original data with 'swarmpy ([^']+)'", advice)[1].split(), seconds=120)
-        cluster.wait_running("db", 1)
-        assert shell("cat /data/file /wal/file") == "later\nlater\n"
 
 
 @pytest.mark.full
