@@ -2,8 +2,6 @@
 
 import json
 import os
-import re
-import shlex
 import shutil
 import subprocess
 import sys
@@ -114,21 +112,6 @@ def shell(site: Site, service: str, script: str) -> str:
             command = ("exec", container, "sh", "-c", f"exec 2>&1; {script}")
             return site.cluster.engine(*command, node=node, check=False).stdout
     return ""
-
-
-def follow_advice(site: Site, log: str, folder: Path, service: str = "shop_db") -> None:
-    """Run the commands that bring the data along."""
-    advice = log.partition("To bring the data along")[2].partition("To leave it")[0]
-    advice = re.sub(r" (data\.tar|new\.tar|old|import(?! --))\b", rf" {folder}/\1", advice)
-    [node] = re.findall(r"--node (\w+)", advice)
-    for command in map(shlex.split, re.findall("'(.*?)'", advice)):
-        if command[0] == "swarmpy":
-            site.run(*command[1:])
-        else:
-            site.cluster.exec_on(node, *command)
-        if "scale" in command:
-            wait_until(lambda: not site.cluster.container_ids(service, node), 30, "it has exited")
-    site.run("stack", "follow", "shop")
 
 
 def publish(site: Site, folder: Path, name: str, content: str) -> None:

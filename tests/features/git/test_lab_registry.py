@@ -12,9 +12,10 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab import layout, nodes
 from tests.e2e.cluster import WEB_1, wait_until
 from tests.features.git import limited_registry
-from tests.features.git.lab_site import Site, publish, site
+from tests.features.git.lab_site import Site, publish
+from tests.features.git.shared_lab import SharedSite, shared_lab, site
 
-__all__ = ["site"]
+__all__ = ["shared_lab", "site"]
 
 pytestmark = [
     pytest.mark.lab,
@@ -22,16 +23,16 @@ pytestmark = [
     pytest.mark.full,
     pytest.mark.engines,
     pytest.mark.timeout(900),
-    pytest.mark.parametrize("site", [1], indirect=True),
 ]
 
 LIMITED = f"registry:{layout.AUTH_REGISTRY_PORT}"
 ROUTE = "web=shop.test,port=80,tls=off"
 LOGIN = "basic-auth=ann:$6$salt$" + "a" * 86
+FAST = "stop_signal: SIGKILL, deploy: {update_config: {monitor: 1s}}"
 SHOP = f"""\
 services:
-  web: {{image: "{WEB_1}", stop_signal: SIGKILL, environment: [V=1]}}
-  db: {{image: "{LIMITED}/db:17", stop_signal: SIGKILL, ports: ["80"], volumes: ["data:/data"]}}
+  web: {{image: "{WEB_1}", {FAST}, environment: [V=1]}}
+  db: {{image: "{LIMITED}/db:17", {FAST}, ports: ["80"], volumes: ["data:/data"]}}
 """
 VOLUMES = "volumes: {data: {}}\n"
 
@@ -51,7 +52,7 @@ def limit(site: Site, tmp_path: Path) -> Iterator[Path]:
             labs.kill(lab, server, "node")
 
 
-def test_a_commit_changes_only_what_was_pushed(
+def a_commit_changes_only_what_was_pushed(
     site: Site, limit: Path, tmp_path: Path, subtests: pytest.Subtests
 ) -> None:
     def push(text: str, **files: str) -> str:
@@ -85,7 +86,7 @@ def test_a_commit_changes_only_what_was_pushed(
         [newer] = re.findall(r"commit `image: (\S+)`", log)
         upgraded = SHOP.replace(f"{LIMITED}/db:17", newer)
         waits(push(upgraded), "its rate limit is reached")
-        built = "  built: {build: ., stop_signal: SIGKILL}\n"
+        built = f"  built: {{build: ., {FAST}}}\n"
         waits(push(SHOP + built, Dockerfile=f"FROM {LIMITED}/db:17\n"), "limits pulls")
         commit = push(upgraded + built)
         waits(commit, "its rate limit is reached")
@@ -94,17 +95,18 @@ def test_a_commit_changes_only_what_was_pushed(
         assert site.run("exec", "shop_db", "cat", "/proof") == "new"
 
 
-def test_an_only_replica_fails_over_without_its_registry(site: Site, limit: Path, tmp_path: Path) -> None:
+def an_only_replica_fails_over_without_its_registry(site: Site, limit: Path, tmp_path: Path) -> None:
     cluster = site.cluster
 
     def risks() -> str:
         return cluster.swarmpy("doctor", "--cluster", check=False, seconds=120).stdout
 
-    def copies() -> str:
-        return cluster.engine("images", "-q", "swarmpy.invalid/pushed", node="m1").stdout
+    def copies() -> set[str]:
+        return set(cluster.engine("images", "-q", "swarmpy.invalid/pushed", node="m1").stdout.split())
 
     publish(site, tmp_path, "site:1", "site")
     publish(site, tmp_path, "trusted:1", "trusted")
+    earlier = copies()
     site.run("node", "update", "--availability", "pause", "m1")
     cluster.create("site", image=f"{LIMITED}/site:1")
     cluster.create("trusted", "--mount", "type=bind,src=/tmp,dst=/host", image=f"{LIMITED}/trusted:1")
@@ -112,7 +114,7 @@ def test_an_only_replica_fails_over_without_its_registry(site: Site, limit: Path
         assert cluster.wait_running(name, 1, seconds=90)[0]["Node"] == "w1"
     limit.touch()
     site.run("node", "update", "--availability", "active", "m1")
-    wait_until(copies, 120, "m1 has a copy from w1")
+    wait_until(lambda: copies() - earlier, 120, "m1 has a copy from w1")
     wait_until(lambda: "lacks the image" in risks(), 120, "the image that no worker may give is a risk")
     print(listed := risks())
     assert listed.count("lacks the image") == 1
@@ -125,3 +127,14 @@ def test_an_only_replica_fails_over_without_its_registry(site: Site, limit: Path
     )
     print(f"the replica ran again after {seconds:.1f} s")
     assert site.run("exec", "site", "cat", "/proof") == "site"
+
+
+@pytest.mark.destructive
+def test_commits_and_failovers_outlast_a_registry(
+    site: SharedSite, limit: Path, tmp_path: Path, subtests: pytest.Subtests
+) -> None:
+    with subtests.test("a commit changes only what was pushed"):
+        a_commit_changes_only_what_was_pushed(site, limit, tmp_path, subtests)
+    limit.unlink(missing_ok=True)
+    site.clear()
+    an_only_replica_fails_over_without_its_registry(site, limit, tmp_path)

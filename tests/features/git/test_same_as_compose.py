@@ -3,19 +3,18 @@
 Their containers must have the same files and variables, except where a case says how they differ.
 """
 
-import os
 import shutil
+from contextlib import closing
 from dataclasses import dataclass, field
 
 import pytest
 
 from swarmpy.features.git.plan import previews
-from swarmpy.lab import lab as labs
-from swarmpy.lab.layout import REGISTRY
-from tests.e2e.cluster import WEB_1, Cluster, wait_until
-from tests.features.git.lab_site import Site
-from tests.features.git.server import Project
+from tests.e2e.cluster import WEB_1, wait_until
+from tests.features.git.shared_lab import SharedLab, site
 from tests.plugins.debian13 import ENGINE_DIR
+
+__all__ = ["site"]
 
 pytestmark = [
     pytest.mark.lab,
@@ -42,6 +41,7 @@ FAST = "x-fast: &fast {stop_grace_period: 1s, deploy: {update_config: {monitor: 
 @dataclass
 class Case:
     name: str
+    """Also that of the followed stack."""
     services: tuple[str, ...]
     committed: dict[str, str]
     variables: str = "UNUSED=1\n"
@@ -139,16 +139,10 @@ services:
 )
 
 
-@pytest.fixture
-def site(tmp_path):
-    lab = labs.up(f"same-{os.getpid()}", print, managers=1, workers=1, owned=True, engine_dir=ENGINE_DIR)
-    try:
-        server = lab.node(REGISTRY)
-        project = Project(tmp_path / "git")
-        with project.served(server.address, 22, labs.node_command(lab, server, [])) as url:
-            yield Site(Cluster(lab), project, url, tmp_path / "messages")
-    finally:
-        labs.down(lab.name, print)
+@pytest.fixture(scope="module")
+def shared_lab(tmp_path_factory):
+    with closing(SharedLab(tmp_path_factory.mktemp("lab"), ENGINE_DIR)) as shared:
+        yield shared
 
 
 def facts(site, case, prefix):
@@ -182,7 +176,7 @@ def developers_copy(site, case, folder):
 
 def store_env_files(site, case, folder, *flags):
     for path in case.uncommitted.keys() - {".env"}:
-        site.run("stack", "env", "set", *flags, "--path", path, "--env-file", str(folder / path), "live")
+        site.run("stack", "env", "set", *flags, "--path", path, "--env-file", str(folder / path), case.name)
 
 
 @pytest.mark.parametrize("case", [BUILDS, PATHS], ids=lambda case: case.name)
@@ -201,25 +195,26 @@ def test_every_way_to_deploy_gives_the_same_containers(site, case, tmp_path, sub
     assert case.when_followed.keys() | case.in_preview.keys() | {"web /app"} <= expected.keys()
     site.cluster.engine(*compose, "down", node="m1")
 
+    by_hand = f"hand-{case.name}"
     with subtests.test("stack deploy"):
         file = developers_copy(site, case, tmp_path / "hand")
-        site.run("stack", "deploy", "--build", "-c", file, *env_file, "hand")
-        assert facts(site, case, "hand_") == expected
-    site.run("stack", "rm", "hand")
+        site.run("stack", "deploy", "--build", "-c", file, *env_file, by_hand)
+        assert facts(site, case, f"{by_hand}_") == expected
+    site.run("stack", "rm", by_hand)
 
     with subtests.test("stack follow"):
         for host in case.hosts:
-            site.run("grant", "add", "live", f"host={host}")
-        site.follow("live", "--detach", *env_file)
+            site.run("grant", "add", case.name, f"host={host}")
+        site.follow(case.name, "--detach", *env_file)
         store_env_files(site, case, tmp_path / "local")
-        site.ended("live", commit, "succeeded")
-        assert facts(site, case, "live_") == expected | case.when_followed
+        site.ended(case.name, commit, "succeeded")
+        assert facts(site, case, f"{case.name}_") == expected | case.when_followed
 
     with subtests.test("a preview"):
         flags = ("--preview-domain", f"{case.name}.test", "--preview-env-file", str(variables))
-        site.run("stack", "follow", "--previews", "next", *flags, "live")
+        site.run("stack", "follow", "--previews", "next", *flags, case.name)
         store_env_files(site, case, tmp_path / "local", "--previews")
-        preview = previews.stack_name("live", "next")
+        preview = previews.stack_name(case.name, "next")
         site.ended(preview, site.project.push("Next", branch="next"), "succeeded")
         assert facts(site, case, f"{preview}_") == expected | case.when_followed | case.in_preview
         if case.hosts:
@@ -231,6 +226,6 @@ def assert_preview_reaches_its_own_api(site, preview):
         return site.cluster.swarmpy("exec", f"{preview}_{service}", *command).stdout
 
     own = f"host={run_in('api', 'hostname').strip()} "
-    assert own in run_in("web", "wget", "-qO-", "http://live_api/")
+    assert own in run_in("web", "wget", "-qO-", "http://paths_api/")
     page = ("-H", "Host: next--api.paths.test", f"http://{site.cluster.lab.node('m1').address}/")
     wait_until(lambda: own in site.curl(*page), 30, "the preview's second host answers")
