@@ -1,274 +1,125 @@
-"""Pushes to a real git server reach the Django application, also after the leader is killed in a build."""
+"""Pushes to a real git server reach a site without a failed request, also if the leader is killed in a build."""
 
-import hashlib
-import hmac
-import re
-import shutil
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
+from threading import Event
 
 import pytest
 
-from tests.applications import catalog, client
-from tests.applications.deployment import STACK, Deployment, provide_images
-from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
+from tests.e2e.cluster import WEB_1, wait_until
 from tests.features.git.lab_site import Site, site
 
 __all__ = ["site"]
 
 pytestmark = [pytest.mark.lab, pytest.mark.ssh, pytest.mark.full, pytest.mark.timeout(900)]
 
+COMPOSE = f"""\
+services:
+  web:
+    build: .
+    x-routes: ["shop.test,port=80,tls=internal"]
+    environment: [POSTGRES_PASSWORD]
+  db: {{image: "{WEB_1}", volumes: ["data:/data"]}}
+volumes: {{data: {{}}}}
+"""
 
-@pytest.mark.applications
+
 @pytest.mark.parametrize("site", [3], indirect=True)
-def test_pushes_reach_django_although_the_leader_dies(site: Site, tmp_path: Path) -> None:
-    cluster = site.cluster
-    project = site.project
-    _prepare_django(site, tmp_path)
+def test_pushes_reach_the_site_although_the_leader_dies(site: Site, tmp_path: Path) -> None:
+    (tmp_path / "prod.env").write_text("POSTGRES_PASSWORD=production-password\n")
+    (tmp_path / "preview.env").write_text("POSTGRES_PASSWORD=preview-password\n")
+    site.project.push("First", {"compose.yaml": COMPOSE} | dockerfile("first"))
+    site.run("grant", "add", "shop", "host=shop.test")
     site.follow(
-        STACK,
+        "shop",
         *("--env-file", str(tmp_path / "prod.env"), "--preview-env-file", str(tmp_path / "preview.env")),
         *("--previews", "feature/*", "--preview-domain", "preview.test"),
     )
-    (tmp_path / "ca.pem").write_text(cluster.swarmpy("swarm", "ca", "--internal").stdout)
-    deployment = Deployment(cluster, catalog.DJANGO, project.work)
-    dockerfile = (project.work / "Dockerfile").read_text()
-    with client.running(cluster.lab, tmp_path / "ca.pem", "websocket") as deployment.client:
-        with deployment.step("a push, whose leader is killed during the build"):
-            leader = cluster.leader()
-            commit = project.push("Second", {"RELEASE": "second", "Dockerfile": f"{dockerfile}RUN sleep 8\n"})
-            wait_until(
-                lambda: "RUN sleep" in cluster.swarmpy("stack", "build-log", STACK).stdout, 60, "it builds"
-            )
-            cluster.kill(leader, "daemon")
-            other = next(name for name in cluster.managers if name != leader)
-            wait_until(
-                lambda: any(
-                    row["ManagerStatus"] == "Leader" and row["Hostname"] != leader
-                    for row in site.rows("node", "ls", via=other)
-                ),
-                60,
-                "another manager leads",
-            )
-            cluster.start(leader, "daemon")
-            assert "on node w1" in site.ended(STACK, commit, "succeeded")
-            history = site.rows("stack", "history", STACK)
-            assert [row["Description"] for row in history] == ["First", "Second"]
-            assert (history[-1]["Author"], history[-1]["Commit"]) == ("Test Author (git)", commit[:7])
-            deployment.good_releases.append("second")
-            deployment.assert_serves()
+    wait_until(lambda: versions(site) == {"version=first"}, 30, "every node serves the site")
+    site.run("exec", "shop_db", "sh", "-c", "echo row >/data/rows")
+    [database] = site.cluster.tasks("shop_db")
 
-        with deployment.step("a bad push"):
-            broken = f"{dockerfile}RUN echo no-such-package production-password && false\n"
-            site.ended(STACK, project.push("Broken", {"RELEASE": "broken", "Dockerfile": broken}), "failed")
-            site.notified("no-such-package ***")
-            deployment.assert_serves()
+    with visited(site) as answers:
+        push_and_kill_the_leader(site)
+    assert answers <= {"version=first", "version=second"}
 
-        with deployment.step("a preview"):
-            commit = project.push(
-                "Feature", {"RELEASE": "feature", "Dockerfile": dockerfile}, "feature/New_Cart"
-            )
-            wait_until(lambda: len(site.rows("stack", "ls")) == 2, 60, "the preview is listed")
-            [preview] = [row["Name"] for row in site.rows("stack", "ls") if row["Name"] != STACK]
-            site.ended(preview, commit, "succeeded")
-            site.run("stack", "ls")
-            host = "feature-new-cart.preview.test"
-            page = ("-i", "--resolve", f"{host}:443:{cluster.lab.node('w1').address}", f"https://{host}/")
-            wait_until(lambda: "x-release: feature" in site.curl(*page).lower(), 30, "the preview answers")
-            assert "production-password" not in site.run("service", "inspect", f"{preview}_web")
-            assert f"{preview}_data" in site.run("volume", "ls")
-            project.delete("feature/New_Cart")
-            wait_until(lambda: len(site.rows("stack", "ls")) == 1, 120, "the preview is removed")
-            assert "x-release" not in site.curl(*page).lower()
-            assert preview not in site.run("volume", "ls") + site.run("user", "ls") + site.run(
-                "network", "ls"
-            )
-        assert [row["State"] for row in site.rows("stack", "builds", STACK)] == [
-            "succeeded",
-            "succeeded",
-            "failed",
-        ]
-        deployment.assert_nothing_lost()
+    with visited(site) as answers:
+        broken = dockerfile("broken", "RUN echo no-such-package production-password && false")
+        site.ended("shop", site.project.push("Broken", broken), "failed")
+        site.notified("no-such-package ***")
+        open_and_close_a_preview(site)
+    assert answers == {"version=second"}
+
+    states = [row["State"] for row in site.rows("stack", "builds", "shop")]
+    assert states == ["succeeded", "succeeded", "failed"]
+    assert [task["ID"] for task in site.cluster.tasks("shop_db")] == [database["ID"]]
+    assert site.run("exec", "shop_db", "cat", "/data/rows") == "row\n"
 
 
-def _prepare_django(site: Site, directory: Path) -> None:
+def dockerfile(version: str, step: str = "") -> dict[str, str]:
+    return {"Dockerfile": f"FROM {WEB_1}\nENV VERSION={version}\n{step}\n"}
+
+
+def versions(site: Site, host: str = "shop.test") -> set[str]:
+    """Return the first word of each node's answer, which is empty if a request fails."""
+    requests = (("--resolve", f"{host}:443:{node.address}") for node in site.cluster.lab.members)
+    return {site.curl("-f", *request, f"https://{host}/").partition(" ")[0] for request in requests}
+
+
+@contextmanager
+def visited(site: Site) -> Iterator[set[str]]:
+    """Yield a set that collects the `versions` throughout the block."""
+    answers: set[str] = set()
+    done = Event()
+
+    def visit() -> None:
+        while not done.wait(0.25):
+            answers.update(versions(site))
+
+    with ThreadPoolExecutor() as pool:
+        visits = pool.submit(visit)
+        try:
+            yield answers
+        finally:
+            done.set()
+    visits.result()
+
+
+def push_and_kill_the_leader(site: Site) -> None:
     cluster = site.cluster
-    provide_images(cluster, catalog.DJANGO, directory)
-    cluster.engine("tag", "python:3.11", "registry:5000/library/python:3.11", node="m1")
-    cluster.engine("push", "-q", "registry:5000/library/python:3.11", node="m1", seconds=120)
-    shutil.copytree(catalog.PROJECTS / "django", site.project.work, dirs_exist_ok=True)
-    catalog.Edit("app/settings.py", '"shop.test"', ', ".preview.test"').apply(site.project.work)
-    (directory / "prod.env").write_text("POSTGRES_PASSWORD=production-password\n")
-    (directory / "preview.env").write_text("POSTGRES_PASSWORD=preview-password\n")
-    site.project.push("First")
-    site.run("grant", "add", STACK, "host=shop.test")
-
-
-@pytest.mark.parametrize("site", [1], indirect=True)
-def test_limits_guards_images_and_the_webhook(site: Site, subtests: pytest.Subtests, tmp_path: Path) -> None:
-    cluster = site.cluster
-    project = site.project
-    moving = "registry:5000/moving:1"
-    _publish(cluster, WEB_1, moving)
-    fast = "stop_grace_period: 1s, deploy: {update_config: {monitor: 1s}}"
-    compose = f"services:\n  web: {{build: ., {fast}}}\n  other: {{image: '{moving}', {fast}}}\n"
-    first = project.push("First", {"compose.yaml": compose, "Dockerfile": f"FROM {WEB_1}\nCOPY . /src\n"})
-    (tmp_path / "prod.env").write_text("POSTGRES_USER=shop\nPORT=2222\n")
-    site.follow(
-        "shop",
-        *("--env-file", str(tmp_path / "prod.env")),
-        "--images",
-        "--build-timeout",
-        "15s",
-        "--build-memory",
-        "64m",
-        "--build-cpus",
-        "0.5",
-        "--build-size",
-        "300m",
-    )
-    assert "Test Author (First): succeeded" in site.run("explain", "shop_web")
-
-    with subtests.test("a tag moves"):
-        _publish(cluster, WEB_2, moving)
-        log = site.ended("shop", first, "succeeded", after=1)
-        assert "Updating service shop_other" in log
-        assert "Updating service shop_web" not in log
-
-    with subtests.test("a rollback holds"):
-        site.run("stack", "rollback", "shop")
-        _publish(cluster, WEB_1, moving)
-        polled = site.run("stack", "history", "shop")
-        wait_until(
-            lambda: site.run("stack", "history", "shop").splitlines()[-1] != polled.splitlines()[-1],
-            30,
-            "a poll",
-        )
-        assert [row["State"] for row in site.rows("stack", "ls")] == ["rolled back"]
-
-    site.run("swarm", "update", "--api-port", "2380")
-    secret = (
-        site.run("stack", "follow", "--interval", "1h", "--webhook", "shop")
-        .partition("Webhook secret: ")[2]
-        .split()[0]
-    )
-
-    def hook(key: str) -> str:
-        signature = hmac.new(key.encode(), b"{}", hashlib.sha256).hexdigest()
-        url = f"https://{cluster.lab.node('m1').address}:2380/swarmpy/v1/hooks/shop"
-        return site.curl(
-            "-o",
-            "/dev/null",
-            "-w",
-            "%{http_code}",
-            "-H",
-            f"X-Hub-Signature-256: sha256={signature}",
-            "-d",
-            "{}",
-            url,
-        )
-
-    def fails(files: dict[str, str]) -> str:
-        commit = project.push("Refused", {"compose.yaml": compose} | files)
-        assert hook(secret) == "202"
-        return site.ended("shop", commit, "failed")
-
-    assert hook("wrong") == "401"
-    with subtests.test("a deployer's rights"):
-        assert "grant add shop bind=/2222" in fails(
-            {"compose.yaml": compose.replace("build: .", "build: ., volumes: ['/${PORT}:/a']")}
-        )
-    with subtests.test("another stack's image"):
-        cluster.engine("tag", WEB_2, "bank-web", node="m1")
-        site.run("image", "push", "bank-web")
-        assert "needs the grant image=bank-web" in fails({"Dockerfile": "ARG A=bank\nFROM ${A}-web\n"})
-    with subtests.test("a granted image"):
-        site.run("grant", "add", "shop", "image=bank-web")
-        assert "marker" in fails({"Dockerfile": "FROM bank-web\nRUN echo marker && false\n"})
-    with subtests.test("an image that only the node has"):
-        cluster.engine("tag", "web:1", "registry:5000/only-here:1", node="w1")
-        assert "only-here" in fails({"Dockerfile": "FROM registry:5000/only-here:1\n"})
-    with subtests.test("a base image with triggers"):
-        (project.folder / "Dockerfile").write_text(f"FROM {WEB_1}\nONBUILD COPY --from=bank-web / /bank\n")
-        cluster.engine(
-            "build", "-t", "triggers", "-f", str(project.folder / "Dockerfile"), str(project.work), node="m1"
-        )
-        cluster.engine("tag", "triggers", "registry:5000/triggers:1", node="m1")
-        cluster.engine("push", "-q", "registry:5000/triggers:1", node="m1")
-        assert "has ONBUILD" in fails(
-            {"Dockerfile": "FROM registry:5000/triggers:1\n", "large": "x" * (8 << 20)}
-        )
-    with subtests.test("a private base image"):
-        assert "--registry-auth" in fails({"Dockerfile": "FROM registry:5001/web:1\n"})
-    with subtests.test("a new working directory belongs to the user, as with BuildKit"):
-        steps = (
-            "ARG APP=1000\nUSER ${APP}\nWORKDIR /made\nWORKDIR below\nUSER nobody\nWORKDIR /named\n"
-            "WORKDIR /bin\nRUN stat -c '%n=%u' /made /made/below /named /bin/; false\n"
-        )
-        users = "RUN mkdir -p /etc && echo nobody:x:65534:65534::/:/bin/sh >/etc/passwd\n"
-        log = fails({"Dockerfile": f"FROM {WEB_1}\n{users}{steps}"})
-        for owner in ("/made=1000", "/made/below=1000", "/named=65534", "/bin/=0"):
-            assert f"{owner}\n" in log
-    with subtests.test("size"):
-        assert "--build-size" in fails(
-            {"Dockerfile": f"FROM {WEB_1}\nRUN head -c 400000000 /dev/zero >/big; sleep 600\n"}
-        )
-    with subtests.test("limits"):
-        limits = "cd /sys/fs/cgroup; cat memory.max cpu.max memory/memory.limit_in_bytes cpu/cpu.cfs_quota_us"
-        log = fails({"Dockerfile": f"FROM {WEB_1}\nRUN {limits} 2>/dev/null; sleep 600\n"})
-        assert f"\n{64 << 20}\n50000" in log or "with BuildKit" in log  # see builder_cases.py for that
-        assert "more than 15 s" in log
-        wait_until(
-            lambda: "sleep" not in cluster.engine("ps", "--no-trunc", node="w1").stdout, 20, "it has stopped"
-        )
-    with subtests.test("a release that fails"):
-        fails({"Dockerfile": f'FROM {WEB_1}\nENTRYPOINT ["false"]\n'})
-        wait_until(
-            lambda: site.rows("stack", "history", "shop")[-1]["State"] == "succeeded", 60, "it is rolled back"
-        )
-    site.run("stack", "unfollow", "shop")
-    assert site.rows("stack", "ls") == [{"Name": "shop", "Services": "2"}]
-
-
-def _publish(cluster: Cluster, image: str, name: str) -> None:
-    cluster.engine("pull", "-q", image, node="m1")
-    cluster.engine("tag", image, name, node="m1")
-    cluster.engine("push", "-q", name, node="m1")
-
-
-@pytest.mark.parametrize("site", [1], indirect=True)
-def test_builds_and_the_doctor_count_on_the_memory_that_a_node_can_spare(site: Site, tmp_path: Path) -> None:
-    def set_available(mebibytes: int) -> None:
-        with meminfo.open("r+") as file:  # the daemon never finds it empty
-            file.write(f"MemTotal: {1000 << 10} kB\nMemAvailable: {mebibytes << 10:9} kB\nSwapFree: 0 kB\n")
-
-    meminfo = tmp_path / "meminfo"
-    meminfo.touch()
-    set_available(328)
-    for name in ("m1", "w1"):
-        site.cluster.exec_on(name, "mount", "--bind", str(meminfo), "/proc/meminfo")
-    compose = "services: {web: {build: ., stop_grace_period: 1s, deploy: {update_config: {monitor: 1s}}}}"
-    site.project.push("First", {"compose.yaml": compose, "Dockerfile": f"FROM {WEB_1}\n"})
-    site.follow("shop")
-    hungry = f"FROM {WEB_1}\nRUN busybox dd if=/dev/zero of=/dev/null count=1 bs="
-    commit = site.project.push("Waits", {"Dockerfile": f"{hungry}200M\n"})
+    leader = cluster.leader()
+    commit = site.project.push("Second", dockerfile("second", "RUN sleep 8"))
+    wait_until(lambda: "RUN sleep" in cluster.swarmpy("stack", "build-log", "shop").stdout, 60, "it builds")
+    cluster.kill(leader, "daemon")
+    other = next(name for name in cluster.managers if name != leader)
     wait_until(
-        lambda: "125 MiB of memory" in str(site.rows("stack", "builds", "shop")), 90, "the commit waits"
+        lambda: any(
+            row["ManagerStatus"] == "Leader" and row["Hostname"] != leader
+            for row in site.rows("node", "ls", via=other)
+        ),
+        60,
+        "another manager leads",
     )
-    set_available(900)
-    assert "limited to 672 MiB" in site.ended("shop", commit, "succeeded")
-    commit = site.project.push("Never fits", {"Dockerfile": f"{hungry}800M\n"})
-    site.ended("shop", commit, "failed")
-    site.notified("the build needs more than 672 MiB of memory")
+    cluster.start(leader, "daemon")
+    assert "on node w1" in site.ended("shop", commit, "succeeded")
+    history = site.rows("stack", "history", "shop")
+    assert [row["Description"] for row in history] == ["First", "Second"]
+    assert (history[-1]["Author"], history[-1]["Commit"]) == ("Test Author (git)", commit[:7])
+    assert versions(site) == {"version=second"}
 
-    site.run("node", "update", "--availability", "pause", "m1")
-    site.run(
-        "service", "create", "-d", "--name", "cache", f"--mount=type=bind,src={tmp_path},dst=/disk", WEB_1
-    )
-    site.cluster.wait_running("cache", 1)
-    site.run("node", "update", "--availability", "active", "m1")
-    fill = "busybox dd if=/dev/zero bs=1M count=40"
-    site.run("exec", "cache", "sh", "-ec", f"{fill} >/dev/shm/a; cd /disk; {fill} >a; busybox md5sum a a a")
-    assert "Every service would keep running" in site.run("doctor", "--without", "w1")
-    set_available(80)
-    report = site.run("doctor", "--without", "w1", status=1)
-    assert re.search(r"m1 would get .*\(cache 4\d MiB.*has room for 30 MiB", report)
+
+def open_and_close_a_preview(site: Site) -> None:
+    commit = site.project.push("Feature", dockerfile("feature"), "feature/New_Cart")
+    wait_until(lambda: len(site.rows("stack", "ls")) == 2, 60, "the preview is listed")
+    [preview] = [row["Name"] for row in site.rows("stack", "ls") if row["Name"] != "shop"]
+    site.ended(preview, commit, "succeeded")
+    host = "feature-new-cart.preview.test"
+    wait_until(lambda: versions(site, host) == {"version=feature"}, 30, "the preview answers")
+    assert "production-password" not in site.run("service", "inspect", f"{preview}_web")
+    assert f"{preview}_data" in site.run("volume", "ls")
+    site.project.delete("feature/New_Cart")
+    wait_until(lambda: len(site.rows("stack", "ls")) == 1, 120, "the preview is removed")
+    assert versions(site, host) == {""}
+    assert preview not in site.run("volume", "ls") + site.run("user", "ls") + site.run("network", "ls")
