@@ -13,10 +13,9 @@ from tests.faults.disks import damage
 from tests.faults.harness import Harness
 from tests.faults.recorder import Recorder
 
-WITH_DATA = "daemon-leader"
-"""Only this case has the database and the snapshots, which take longer than the fault."""
-QUICK_CASES = [
-    pytest.param(WITH_DATA, marks=[pytest.mark.postgres, pytest.mark.restic]),
+WITH_DATA = ["daemon-leader"]
+"""Only these cases have the database and the snapshots, which take longer than the fault."""
+WITHOUT_DATA = [
     "daemon-slow",
     "stop-follower",
     "cut-dumb",
@@ -40,19 +39,28 @@ def field(cluster: Cluster) -> Iterator[Harness]:
         recorder.end()
 
 
-@pytest.mark.parametrize("name", QUICK_CASES)
+@pytest.mark.parametrize(
+    "names",
+    [
+        pytest.param(WITH_DATA, id="with-data", marks=[pytest.mark.postgres, pytest.mark.restic]),
+        pytest.param(WITHOUT_DATA, id="without-data"),
+    ],
+)
 @pytest.mark.destructive
 @pytest.mark.lab
-@pytest.mark.timeout(240)
+@pytest.mark.timeout(600)
 @pytest.mark.full
-def test_no_lost_writes_or_stale_reads(field: Harness, name: str) -> None:
-    with prepared(field, data=name == WITH_DATA) as features:
-        outcome = run_case(CASES[name], field, features)
-    print(describe(outcome))
-    assert outcome.problems == []
-    assert outcome.acked > 10
-    assert outcome.reads > 10
-    assert outcome.checked["tokens"] > 0
+def test_no_lost_writes_or_stale_reads(field: Harness, names: list[str], subtests: pytest.Subtests) -> None:
+    with prepared(field, data=names == WITH_DATA) as features:
+        for name in names:
+            outcome = run_case(CASES[name], field, features)
+            print(describe(outcome))
+            with subtests.test(name):
+                assert outcome.problems == []
+                assert outcome.acked > 10
+                assert outcome.reads > 10
+                assert outcome.checked["tokens"] > 0
+            assert not outcome.hopeless
     assert leftover_problems(field) == []
 
 
