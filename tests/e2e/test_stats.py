@@ -34,18 +34,3 @@ def test_stats_shows_the_tasks_of_other_nodes(cluster: Cluster) -> None:
     assert [rows["idle.1"][key] for key in ("Node", "CPULimit", "MemPerc")] == ["w2", "-", "-"]
     assert "busy" not in cluster.swarmpy("stats", "--no-stream", "idle").stdout
     assert "no service or task nothing found" in cluster.swarmpy("stats", "nothing", check=False).stderr
-
-
-@pytest.mark.full
-@pytest.mark.destructive
-def test_stats_names_a_node_that_does_not_answer(cluster: Cluster) -> None:
-    cluster.create("web", "--mode", "global", "--constraint", "node.role==worker")
-    cluster.wait_running("web", 2)
-    with cluster.long_heartbeat_period():
-        cluster.kill("w2", "daemon")
-
-        def partial() -> bool:
-            result = cluster.swarmpy("stats", "--no-stream", "--format", "{{.Node}}")
-            return result.stdout == "w1\n" and "some tasks are not shown: node w2" in result.stderr
-
-        wait_until(partial, 30, "w1 is shown and w2 is named")

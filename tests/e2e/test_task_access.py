@@ -233,6 +233,8 @@ def test_port_forward_reaches_loopback_and_follows_a_replacement(shell: Shell) -
 @pytest.mark.destructive
 def test_losing_the_node_is_an_error(shell: Shell) -> None:
     command = ("exec", shell.name, "sh", "-c", "echo started; sleep 1000")
+    shell.cluster.create("other", "--constraint", "node.hostname==w2")
+    shell.cluster.wait_running("other", 1)
     shell.script("dd if=/dev/zero of=/big bs=1M count=64")
     with ExitStack() as stack:
         sessions = [stack.enter_context(shell.started(cli, *command)) for cli in CLIS]
@@ -250,6 +252,12 @@ def test_losing_the_node_is_an_error(shell: Shell) -> None:
             assert process.returncode == 1
             assert (b"incomplete" if process is copy else b"lost the connection to node w1") in errors
         assert logs.wait(shell.timeout) == 1
+
+    def has_partial_stats() -> bool:
+        result = shell.cluster.swarmpy("stats", "--no-stream", "--format", "{{.Node}}")
+        return result.stdout == "w2\n" and "some tasks are not shown: node w1" in result.stderr
+
+    wait_until(has_partial_stats, 30, "w2 is shown and w1 is named")
 
 
 @pytest.mark.full
