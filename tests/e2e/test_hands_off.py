@@ -41,6 +41,12 @@ def cluster() -> Iterator[Cluster]:
         labs.down(name, print)
 
 
+@pytest.fixture(autouse=True)
+def without_services(cluster: Cluster) -> None:
+    """`status` covers the whole cluster, so an earlier case's services would show in it."""
+    cluster.reset()
+
+
 def shown(cluster: Cluster, *words: str) -> str:
     """Return a command's output on one line."""
     text = cluster.swarmpy(*words, check=False).stdout
@@ -126,7 +132,6 @@ def test_an_only_replica_without_its_daemon_serves_while_its_replacement_starts(
     sent.assert_no_failures(min_requests=50)
     assert new["Node"] != old["Node"]
     wait_until(lambda: not cluster.container_ids("news", old["Node"]), 60, "the old task stops")
-    cluster.swarmpy("service", "rm", "news")
 
 
 def test_a_pause_withholds_repairs_until_it_ends(cluster):
