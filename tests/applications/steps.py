@@ -136,7 +136,7 @@ def _recover(deployment: Deployment, output: str) -> None:
         assert f"swarmpy service restore {WEB}" in output
     elif _is_single_writer(deployment):
         assert "paused" in output
-        advice = re.search(rf"swarmpy ((?:stack|service) rollback (?:--\S+ (?:\d+ )?)*{STACK}\w*)", output)
+        advice = re.search(r"can still read that data, run 'swarmpy (.+?)'", output)
         assert advice, "the output names no command"
         deployment.swarmpy(*advice[1].split())
     else:
