@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.applications, pytes
 PLANS = {
     "django": "good,migration,crash,errors,write_errors,slow,rollback,drain,scale,drain",
     "node": "migration,crash,errors,write_errors,atomic,slow,rollback,drain,scale,drain",
-    "php": "migration,crash,errors,slow,drain,scale,crash,write_errors,slow,rollback,drain",
+    "php": "migration,crash,errors,drain,slow,scale,crash,write_errors,slow,rollback,drain",
 }
 """From `scale` on there are three replicas. Only PHP's are on different nodes, and only Node.js is a single writer."""
 

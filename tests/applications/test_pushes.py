@@ -27,10 +27,13 @@ pytestmark = [
 PLANS = {
     "isso": "migration,crash,errors,write_errors",
     "vite": "scale,write_errors,rollback",
-    "nginx-gunicorn": "slow,write_errors,drain",
-    "nginx-fpm": "unvisited,slow,drain",
+    "nginx-gunicorn": "drain,write_errors,slow",
+    "nginx-fpm": "unvisited,drain,slow",
 }
-"""The steps whose outcome depends on the application. test_applications.py takes others through all steps."""
+"""The steps whose outcome depends on the application. test_applications.py takes others through all steps.
+
+`slow` comes last, because its release would also start slowly after a drain.
+"""
 
 
 class PushedDeployment(Deployment):
