@@ -1,6 +1,6 @@
 """`depends_on`: checking it against the selected services, and converting it to the service label.
 
-Its list form, `links` and `volumes_from` only order first starts, and a problem with that is never an error.
+Its list form, `links` and `volumes_from` only delay starts, and a problem with that is never an error.
 """
 
 from collections.abc import Collection, Iterator
@@ -109,7 +109,7 @@ def restarted_with(service: Section, scope: Scope) -> list[str]:
 def start_order(
     services: Section, specs: dict[str, dict[str, Any]], inactive: Collection[str], warnings: list[str]
 ) -> dict[str, list[str]]:
-    """Return, for each service, the names in the cluster of those that should run before its first start."""
+    """Return, for each service, the names in the cluster of those that should run before it starts."""
     keys = {spec["Name"].lower(): name for name, spec in specs.items()}
     graph = {
         name: [keys[other] for other in dependencies.from_labels(spec["Labels"]) if other in keys]
@@ -136,7 +136,7 @@ def start_order(
 
 
 def _listed(services: Section, name: str) -> Iterator[tuple[str, str]]:
-    """Yield the key and the service of each entry that only orders first starts."""
+    """Yield the key and the service of each entry that only delays starts."""
     service = services[name]
     yield from (("volumes_from", key) for key in volumes_from.sources(services, name) if key in services)
     yield from (("depends_on", target) for target in service.get("depends_on", ()))

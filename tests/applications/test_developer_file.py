@@ -33,13 +33,13 @@ services:
   redis:
     image: redis:7
     container_name: shop-redis
-    env_file: db.env
+    env_file: app.env
     expose: ["6379"]
     restart: unless-stopped
   db:
     image: postgres:15
     container_name: shop-db
-    env_file: db.env
+    env_file: app.env
     volumes: ["data:/var/lib/postgresql/data"]
     restart: unless-stopped
 volumes:
@@ -58,8 +58,7 @@ def test_data_survives_an_update_a_drain_and_the_removal_of_the_stack(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     def deploy(release: int) -> list[str]:
-        """Only the databases change: an update does not wait for a plain `depends_on`, so a new worker could exit."""
-        (project / "db.env").write_text(f"POSTGRES_PASSWORD=secret\nRELEASE={release}\n")
+        (project / "app.env").write_text(f"POSTGRES_PASSWORD=secret\nRELEASE={release}\n")
         return [line for line in deployment.deploy().splitlines() if "warning" in line.lower()]
 
     def ask(sql: str, call: str) -> list[str]:
@@ -84,8 +83,7 @@ def test_data_survives_an_update_a_drain_and_the_removal_of_the_stack(
     project = tmp_path / "shop"
     shutil.copytree(catalog.PROJECTS / "django", project)
     (project / "compose.yaml").write_text(COMPOSE)
-    (project / "app.env").write_text("POSTGRES_PASSWORD=secret\n")
-    (project / ".dockerignore").write_text("app.env\ndb.env\n")
+    (project / ".dockerignore").write_text("app.env\n")
     provide_images(cluster, catalog.DJANGO, tmp_path)
     deployment = Deployment(cluster, catalog.DJANGO, project)
 

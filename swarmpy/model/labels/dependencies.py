@@ -6,7 +6,7 @@ from graphlib import CycleError, TopologicalSorter
 
 LABEL = "io.swarmpy.depends-on"
 ORDER_LABEL = "io.swarmpy.start-after"
-"""Service label: the services, separated by commas, that should run before its first start."""
+"""Service label: the services, separated by commas, that should run before its new tasks start."""
 OPTIONAL_LABEL = "io.swarmpy.optional-dependencies"
 """Service label: those of LABEL, separated by commas, that are not awaited once they have failed."""
 STARTED, HEALTHY, COMPLETED = CONDITIONS = ("started", "healthy", "completed")

@@ -9,7 +9,7 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Service
 from swarmpy.plan.admission import service as services
 from swarmpy.plan.canary import staging
-from swarmpy.plan.dependencies import conditions, first_start
+from swarmpy.plan.dependencies import conditions, first_start, update_order
 from swarmpy.plan.dependencies.conditions import Wait
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.state.changes import Change, Put
@@ -21,7 +21,7 @@ def plan(now: int, state: ClusterState) -> Plan:
     changes: list[Change] = []
     deadlines: list[int] = []
     for service in state.held_services():
-        ahead = first_start.deadlines(now, state, service)
+        ahead = _deadlines(now, state, service)
         deadlines += ahead.values()
         if ahead or any(conditions.unmet(state, service)):
             continue
@@ -31,6 +31,10 @@ def plan(now: int, state: ClusterState) -> Plan:
             continue  # `hold_status` reports it
         state = state.with_changes(changes[-1:], at=now)  # the next release must not take the same port
     return Plan(tuple(changes), now if changes else earliest(deadlines))
+
+
+def _deadlines(now: int, state: ClusterState, service: Service) -> dict[str, int]:
+    return first_start.deadlines(now, state, service) | update_order.deadlines(now, state, service)
 
 
 def hold_status(now: int, state: ClusterState, service: Service) -> Wait | None:
@@ -52,7 +56,7 @@ def hold_notes(now: int, state: ClusterState, service: Service) -> Iterator[str]
 
 
 def _waits(now: int, state: ClusterState, service: Service) -> list[Wait]:
-    ahead = first_start.deadlines(now, state, service)
+    ahead = _deadlines(now, state, service)
     found = [Wait("waiting", f"waiting for {name} to start") for name in ahead]
     found = conditions.waits(now, state, service) + found
     if found:

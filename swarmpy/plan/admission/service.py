@@ -143,7 +143,7 @@ def _store_update(now: int, state: ClusterState, old: Service, new: Service, *, 
     record = staging.superseded(now, old)
     old = replace(old, canary=record)
     new = replace(new, canary=record)
-    stored = holds.hold_update(now, _relabel_released(now, state, old, new), new)
+    stored = holds.hold_update(now, state, _relabel_released(now, state, old, new), new)
     if stored.held is not None:
         return replace(stored, held=replace(stored.held, skip_canary=skip_canary))
     return stored if skip_canary else staging.stage(now, state, old, stored)

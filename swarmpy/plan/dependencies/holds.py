@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import DependencyHold, Service
 from swarmpy.model.specs import compact_json, parse_spec
+from swarmpy.plan.dependencies import update_order
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec, with_replicas
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
 from swarmpy.state.cluster_state import ClusterState
@@ -27,7 +28,7 @@ def hold_start(now: int, service: Service) -> Service:
     return replace(service, held=DependencyHold(since=now))
 
 
-def hold_update(now: int, old: Service, new: Service) -> Service:
+def hold_update(now: int, state: ClusterState, old: Service, new: Service) -> Service:
     """Return what to store for an update from `old` to `new`: `new`, or `old` with `new` held.
 
     Only an update that would replace tasks is held. Its replica count applies at once.
@@ -39,8 +40,10 @@ def hold_update(now: int, old: Service, new: Service) -> Service:
         new = replace(new, rolled_back_at=0)
     if old.awaits_start:
         return replace(new, held=DependencyHold(since=now))
-    if not new_tasks or not dependencies.from_labels(new.view.labels):
-        return replace(new, held=None)
+    unheld = replace(new, held=None)
+    must_wait = dependencies.from_labels(new.view.labels) or any(update_order.interrupted(state, unheld))
+    if not new_tasks or not must_wait:
+        return unheld
     since = now
     if new.view.mode.api_name == "replicated":
         latest = old.requested

@@ -18,6 +18,7 @@ from swarmpy.state.changes import Put
 from tests.features.stacks.harness import StackHarness, node, service
 
 DEPLOYER = User(id="ci", name="ci", role="deployer", stacks=("s",))
+NEW_IMAGE = {"image": "app:2"}
 SHARED = {"networks": {"proxy": {"external": True}}}
 
 
@@ -83,11 +84,49 @@ def test_first_start_waits_until_the_other_runs(stage, key):
     assert stage.tasks(stage.named("web").id)
 
 
-def test_update_does_not_wait(stage):
-    stage.up({"db": {}, "web": {"depends_on": ["db"]}})
-    changed = {"image": "app:2"}
-    stage.up({"db": changed, "web": changed | {"depends_on": ["db"]}}, settle=False)
-    assert stage.named("web").held is None
+def update_both(stage, db, *, changed_db=NEW_IMAGE):
+    """The dependent service is the first in the file, and in the alphabet."""
+    stage.up({"app": {"depends_on": ["db"]}, "db": db})
+    stage.up({"app": NEW_IMAGE | {"depends_on": ["db"]}, "db": db | changed_db}, settle=False)
+
+
+def test_an_update_waits_while_the_only_task_of_the_other_is_replaced(stage):
+    update_both(stage, {})
+    assert hold_status(stage.now, stage.state, stage.named("app")).reason == "waiting for s_db to start"
+    stage.settle()
+    stage.advance(10)
+    stage.settle()
+    [db], [app] = (stage.running(stage.named(key).id) for key in ("db", "app"))
+    assert app.view.container.image == "app:2"
+    assert app.version > db.version
+
+
+@pytest.mark.parametrize(
+    ("db", "changed_db"),
+    [
+        ({}, {}),
+        ({"deploy": {"replicas": 2}}, NEW_IMAGE),
+        ({"deploy": {"update_config": {"order": "start-first"}}}, NEW_IMAGE),
+    ],
+)
+def test_an_update_does_not_wait_for_a_service_that_stays_up(stage, db, changed_db):
+    update_both(stage, db, changed_db=changed_db)
+    assert stage.named("app").held is None
+
+
+def test_an_update_does_not_wait_for_a_service_that_is_down_anyway(stage):
+    stage.up({"app": {"depends_on": ["db"]}, "db": {}})
+    stage.report(stage.running(stage.named("db").id)[0], TaskState.FAILED)
+    stage.up({"app": NEW_IMAGE | {"depends_on": ["db"]}, "db": {}}, settle=False)
+    assert stage.named("app").held is None
+
+
+def test_an_update_goes_on_if_the_other_does_not_return(stage):
+    update_both(stage, {})
+    assert stage.advance(179).wake_at <= stage.now + 10**9
+    assert stage.named("app").held
+    stage.advance(1)
+    assert stage.named("app").held is None
 
 
 @pytest.mark.parametrize(

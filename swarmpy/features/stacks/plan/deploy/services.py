@@ -52,7 +52,7 @@ def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
     pending = set(specs)
     while pending:  # a rejected service is tried again: it may need a port that a later one releases
         ready = [name for name in specs if name in pending and pending.isdisjoint(graph[name])]
-        ready.sort(key=lambda name: not _waits_to_start(draft, name))
+        ready.sort(key=lambda name: (not _waits_to_start(draft, name), _count_predecessors(draft, name)))
         errors: list[StackError] = []
         for name in ready:
             try:
@@ -78,6 +78,19 @@ def _waits_to_start(draft: Draft, name: str) -> bool:
     """
     keys = draft.stack.optional.get(name)
     return keys is not None and bool(keys.start_after) and draft.state.service_named(name) is None
+
+
+def _count_predecessors(draft: Draft, name: str) -> int:
+    """Return how many services an existing one starts after, directly or not. Their updates are stored before
+    its own, which then sees whether it must wait.
+    """
+    if draft.state.service_named(name) is None:
+        return 0
+    after = {key.lower(): keys.start_after for key, keys in draft.stack.optional.items()}
+    found = [name.lower()]
+    for current in found:
+        found += [other for other in after.get(current, ()) if other not in found]
+    return len(found) - 1
 
 
 def _published(port: Port) -> tuple[str, int]:
