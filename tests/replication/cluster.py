@@ -295,6 +295,10 @@ def cluster(directory: Path, kind: type[Node] = Node) -> Iterator[Cluster]:
         made = Cluster(directory, holder.pid, kind)
         try:
             yield made
+        except Exception:
+            for node in made.running:
+                print(f"\n==== {node}\n{node.describe()}")
+            raise
         finally:
             for node in made.nodes:
                 node.power_off()
