@@ -77,6 +77,7 @@ async def test_service_page_shows_live_data_from_all_nodes(cluster: Cluster) -> 
 
 
 @pytest.mark.restic
+@pytest.mark.destructive  # it leaves snapshots turned off
 async def test_certificates_and_snapshots_match_the_cli(cluster: Cluster, configure, tmp_path: Path) -> None:
     cluster.create(
         "wiki", "--route", "wiki.test,tls=internal", "--mount", "src=pages,dst=/pages", image=WEB_1
