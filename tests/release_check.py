@@ -95,8 +95,8 @@ RELEASE = {
     "faults": 6,
     "replication-upgrade": 11,
     "replication-storage": 12,
-    **{f"shard-{shard}": 20 for shard in SHARDS},
     "newest-engine": 27,
+    **{f"shard-{shard}": 30 for shard in SHARDS},
     "replication-readme": 41,
 }
 """The steps that every release passes, with their expected minutes on two cores. The short ones come first."""
