@@ -49,6 +49,7 @@ def convert(project: Project, scope: Scope, specs: dict[str, Json], warnings: li
             **inherited[name],
             RestartWith=dependencies.restarted_with(service, scope),
             MayComplete=not service.get("restart") and not service.get("deploy"),
+            RestartInPlace="restart_policy" not in service.get("deploy", {}),
             RoutePort=_only_port(service),
         )
     return result

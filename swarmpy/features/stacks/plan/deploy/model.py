@@ -66,6 +66,8 @@ class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """The targets of the spec's mounts that come from those services."""
     may_complete: bool = False
     """Whether the service has neither `restart` nor `deploy`, so that it may be meant to run once."""
+    restart_in_place: bool = False
+    """Whether the service has no `deploy.restart_policy`, which would ask for Swarm's new containers."""
     restart_with: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_DEPENDENCIES)] = ()
     """The dependencies whose new tasks give it new tasks too."""
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from swarmpy.features.stacks.plan.deploy import databases, optional, renamed
+from swarmpy.features.stacks.plan.deploy import databases, lifecycle, optional, renamed
 from swarmpy.features.stacks.plan.deploy.bind_placement import Placement, checked_mounts, is_node_constraint
 from swarmpy.features.stacks.plan.deploy.diff import differences
 from swarmpy.features.stacks.plan.deploy.draft import Draft
@@ -129,6 +129,7 @@ def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | N
         draft.add(Step("service", name, "keep", job.id if job else "", notes=(note,)))
         return
     spec = parse_spec(text)
+    lifecycle.add_labels(draft, spec)
     if not draft.stack.exact_files:
         _resolve_files(draft, name, spec)
     _check_references(draft, service_view(compact_json(spec)))
@@ -226,6 +227,8 @@ def _update(draft: Draft, old: Service, spec: dict[str, Any], auth: str, placeme
     draft.admit("service", desired.name, "update", command)
     changed = draft.steps[-1].differences
     runs_once = not mode_of(old).rolling and old.runs is None
+    if runs_once:
+        changed = lifecycle.without_labels(changed)
     if reason := restarted or _reason_to_update(draft, old, auth, runs_once=runs_once):
         draft.amend(notes=(reason,))
     elif not changed or (runs_once and placement and _only_follow_sources(changed, placement)):

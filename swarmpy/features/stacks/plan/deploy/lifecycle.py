@@ -1,0 +1,27 @@
+"""Gives the services of a Compose file the labels by which they live as under Compose."""
+
+from typing import Any
+
+from swarmpy.features.stacks.plan.deploy.draft import Draft
+from swarmpy.features.stacks.plan.deploy.model import Difference
+from swarmpy.model.labels import compose
+from swarmpy.model.specs import compact_json, service_view
+from swarmpy.plan import levels
+
+_PATHS = {f"Labels[{label}]" for label in (compose.LABEL, compose.IN_PLACE_LABEL)}
+
+
+def add_labels(draft: Draft, spec: dict[str, Any]) -> None:
+    """Add the labels to a spec that was made from a Compose file, unless the file sets them itself."""
+    keys = draft.stack.optional.get(spec["Name"])
+    if keys is None or not levels.gate_is_open(draft.state):
+        return
+    labels = {compose.LABEL: "true"}
+    if keys.restart_in_place and not service_view(compact_json(spec)).is_job:
+        labels[compose.IN_PLACE_LABEL] = "true"
+    spec["Labels"] = labels | (spec.get("Labels") or {})
+
+
+def without_labels(changed: tuple[Difference, ...]) -> tuple[Difference, ...]:
+    """Return the other differences. These labels alone are no reason to run a job again."""
+    return tuple(item for item in changed if item.path not in _PATHS)
