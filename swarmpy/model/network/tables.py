@@ -97,6 +97,11 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """Set with all routes, because a node of the previous release serves their dotfiles without it."""
 
 
+def compose_name(stack: str, service: str, slot: str) -> str:
+    """Return Compose's name for the container in a slot of a stack's service, such as `shop-web-1`."""
+    return f"{stack}-{service.removeprefix(f'{stack}_')}-{slot}".lower()
+
+
 class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """The cluster's route settings; see `model.labels.routes.Settings`."""
 

@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from swarmpy.gotemplate.errors import TemplateError
+from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.network.tables import compose_name
 from swarmpy.model.objects import Network
 from swarmpy.model.specs import ServiceSpec
 from swarmpy.model.specs.task import NetworkAttachment
@@ -17,7 +19,7 @@ from swarmpy.plan.template import NodeContext, TemplateContext, expand_hostname
 from swarmpy.state.cluster_state import ClusterState
 
 MIN_SLOTS = 100
-"""A hostname template is expanded for at least this many slots, since its service may be scaled."""
+"""A name with a slot number is reserved for at least this many slots, since its service may be scaled."""
 _UNKNOWN_ID = "0" * 25
 """Stands for a random ID, which nobody can claim in advance."""
 
@@ -76,7 +78,7 @@ def _names_of_others(owner: Owner, network_ids: set[str]) -> Iterator[str]:
         yield spec.name
         for attachment in spec.task_template.networks:
             if attachment.target in network_ids:
-                yield from (*attachment.aliases, *_hostnames(state, spec))
+                yield from (*attachment.aliases, *_hostnames(state, spec), *_compose_names(spec))
     for network in filter(None, map(state.networks.get, network_ids)):
         if network.view.node_local:
             continue
@@ -87,14 +89,23 @@ def _names_of_others(owner: Owner, network_ids: set[str]) -> Iterator[str]:
                 yield from (endpoint.id, endpoint.name, endpoint.hostname, *endpoint.aliases)
 
 
+def _compose_names(spec: ServiceSpec) -> Iterator[str]:
+    if stack := spec.labels.get(NAMESPACE_LABEL):
+        yield from (compose_name(stack, spec.name, str(slot)) for slot in _slots(spec))
+
+
+def _slots(spec: ServiceSpec) -> range:
+    count = (spec.mode.replicated and spec.mode.replicated.replicas) or 0
+    return range(1, max(count, MIN_SLOTS) + 1)
+
+
 def _hostnames(state: ClusterState, spec: ServiceSpec) -> Iterator[str]:
     """Yield what the configured hostname can expand to, except for the task's name and random IDs."""
     template = spec.task_template.container.hostname
     if "{{" not in template:
         yield from filter(None, [template])
         return
-    count = max((spec.mode.replicated and spec.mode.replicated.replicas) or 0, MIN_SLOTS)
-    slots = [str(slot) for slot in range(1, count + 1)] if "Slot" in template else ["1"]
+    slots = [str(slot) for slot in _slots(spec)] if "Slot" in template else ["1"]
     nodes = list(state.nodes)
     if "Node" not in template:
         nodes = nodes[:1]

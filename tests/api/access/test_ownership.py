@@ -201,7 +201,7 @@ async def test_names_on_a_shared_network(team: Team) -> None:
         return task(Networks=[{"Target": "billing_net", "Aliases": aliases}])
 
     await team.grant("network=billing_net")
-    for name in ("db", "billing_db", "api.example.com"):
+    for name in ("db", "billing_db", "billing-db-1", "api.example.com"):
         refused(await create(team.ci, "shop_web", attached(name)), f"alias={name}")
     refused(await create(team.ci, "shop_web", attached(), container(Hostname="db")), "alias=db")
     accepted(await create(team.ci, "shop_web", attached("web")))

@@ -176,6 +176,19 @@ def test_slot_name_resolves_to_serving_task():
     assert found("web.1.new", old, new) == ("10.0.1.7",)
 
 
+def test_compose_s_container_name_resolves_unless_it_has_another_meaning():
+    web = ServiceEntry(id="s", name="My-Shop_web", stack="My-Shop")
+
+    def found(name, other=ServiceEntry(id="d", name="db"), **fields):  # noqa: B008  it is frozen
+        resolver = Resolver({"front": replace(FRONT, services=(other, web), **fields)}, {})
+        return resolver.answer(DnsQuery("front", "10.0.1.9", name, "A")).addresses
+
+    assert [found(f"my-shop-web-{slot}") for slot in (1, 2, 4)] == [("10.0.1.3",), ("10.0.1.4",), ()]
+    assert found("my-shop-web-1", ServiceEntry(id="d", name="my-shop-web-1")) == ("10.0.1.9",)
+    assert found("my-shop-web-1", ServiceEntry(id="d", name="my_shop-web", stack="my")) == ()
+    assert found("my-shop-web-1", ingress=True) == ()
+
+
 def test_reverse():
     assert resolve("3.1.0.10.in-addr.arpa", "PTR") == DnsAnswer(name="web.1.t1.Front", ttl=TTL)
     assert resolve("2.1.0.10.in-addr.arpa", "PTR") == DnsAnswer(name="web.Front", ttl=TTL)

@@ -13,8 +13,9 @@ other containers, because admission does not see a hostname that comes with an i
 The ingress network joins unrelated stacks, so it has no names. Unless it is isolated, it still has those
 without a dot, which cannot pass for a domain.
 
-As an extension, `SLOT.SERVICE` resolves to the task in that slot. Unknown names are forwarded upstream,
-unless all of the client's networks are internal, or it is isolated.
+As an extension, `SLOT.SERVICE` resolves to the task in that slot. So does the name that Compose gives its
+container, unless the name has another meaning. Unknown names are forwarded upstream, unless all of the
+client's networks are internal, or it is isolated.
 """
 
 from collections.abc import Iterable, Mapping
@@ -24,7 +25,7 @@ from ipaddress import ip_address
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.network.addressing import in_subnet
 from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
-from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry
+from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry, compose_name
 from swarmpy.model.specs import template_view
 from swarmpy.plan.allocator.pools import canonical
 
@@ -136,6 +137,17 @@ class _Zone:
             for address in container.addresses
         ]
 
+    def slot_names(self, name: str) -> set[str]:
+        """Return `SLOT.SERVICE` for each slot whose container Compose would call `name`."""
+        slot = name.rpartition("-")[2]
+        if not slot.isdecimal() or self.table.ingress:
+            return set()
+        return {
+            f"{slot}.{entry.name.lower()}"
+            for entry in self.table.services
+            if entry.stack and compose_name(entry.stack, entry.name, slot) == name
+        }
+
     def _serving_addresses(self, entries: Iterable[ServiceEntry]) -> list[str]:
         return [
             address
@@ -199,6 +211,8 @@ class Resolver:
         if found is None:
             found = _search(zones, query.name, stack)
         if found is None:
+            found = _search_compose_name(zones, query.name)
+        if found is None:
             return self._answer_unknown(zones, client)
         want_ipv6 = {"A": False, "AAAA": True}.get(query.kind)
         addresses = (
@@ -257,6 +271,18 @@ def _search(zones: list[_Zone], name: str, stack: str) -> list[str] | None:
             if found is not None:
                 return found
     return None
+
+
+def _search_compose_name(zones: list[_Zone], name: str) -> list[str] | None:
+    """Return the addresses for `STACK-KEY-SLOT`, or None. Two stacks can spell the same name, as `a` with the
+    service `b-c` and `a-b` with `c` do. Neither then gets the other's clients.
+    """
+    meanings = {slot_name for zone in zones for slot_name in zone.slot_names(name)}
+    if len(meanings) != 1:
+        return None
+    slot_name = meanings.pop()
+    answers = (zone.find_container(slot_name) for zone in zones if not zone.table.ingress)
+    return next(filter(None, answers), None)
 
 
 def _parse_reverse_name(name: str) -> str:
