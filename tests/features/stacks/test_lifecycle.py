@@ -1,0 +1,68 @@
+"""The labels by which the services of a Compose file live as under Compose."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy import compose
+from swarmpy.features.stacks.plan.deploy import OptionalKeys, Stack
+from swarmpy.model import decoding
+from swarmpy.model.labels.compose import IN_PLACE_LABEL, is_from_compose, restarts_in_place
+from swarmpy.state.changes import Put
+from tests.features.stacks.harness import StackHarness, node
+
+
+class Shop(StackHarness):
+    def __init__(self, folder):
+        super().__init__(node("m1"))
+        self.file = folder / "compose.yaml"
+
+    def up(self, **keys):
+        self.file.write_text(json.dumps({"services": {"app": {"image": "app"} | keys}}))
+        found = compose.convert(compose.load([str(self.file)], environ={}), "s")
+        stack = Stack(
+            "s",
+            networks=tuple(map(json.dumps, found.networks)),
+            services=tuple((json.dumps(spec), "") for spec in found.services),
+            optional=decoding.convert(found.optional, dict[str, OptionalKeys]),
+        )
+        for step in self.steps(stack):
+            if step.command:
+                self.submit(step.command)
+        self.run_agents()
+        return self.state.service_named("s_app")
+
+    def shift_level(self, by):
+        cluster = self.state.cluster
+        self.put(Put(replace(cluster, feature_level=cluster.feature_level + by)))
+
+
+@pytest.mark.parametrize(
+    ("keys", "in_place"),
+    [
+        ({}, True),
+        ({"restart": "always", "deploy": {"replicas": 2}}, True),
+        ({"deploy": {"mode": "global"}}, True),
+        ({"deploy": {"restart_policy": {"condition": "any"}}}, False),
+        ({"deploy": {"mode": "replicated-job"}}, False),
+        ({"deploy": {"labels": {IN_PLACE_LABEL: "false"}}}, False),
+    ],
+)
+def test_which_services_restart_in_place(tmp_path, keys, in_place):
+    labels = Shop(tmp_path).up(**keys).view.labels
+    assert (is_from_compose(labels), restarts_in_place(labels)) == (True, in_place)
+
+
+@pytest.mark.parametrize("keys", [{"restart": "always"}, {"deploy": {"mode": "replicated-job"}}])
+def test_the_first_deployment_after_an_upgrade_starts_no_task(tmp_path, keys):
+    shop = Shop(tmp_path)
+    shop.shift_level(-1)
+    service = shop.up(**keys)
+    assert not is_from_compose(service.view.labels)
+    before = {task.id for task in shop.state.tasks_of(service.id)}
+    shop.shift_level(1)
+    assert is_from_compose(shop.up(**keys).view.labels) != service.view.is_job
+    shop.advance(60)
+    assert {task.id for task in shop.state.tasks_of(service.id)} == before
+    assert len(before) == 1
