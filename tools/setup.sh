@@ -406,6 +406,14 @@ install_traefik() {
         >/dev/null || warn "Traefik could not be installed: its test will be skipped"
 }
 
+# The oracle of tests/oracle. Debian's is years older.
+install_compose() {
+    if [ -x .venv/compose/bin/docker-compose ]; then return 0; fi
+    say "installing Docker Compose from conda-forge"
+    micromamba create --quiet --yes --prefix "$PWD/.venv/compose" --channel conda-forge 'docker-compose>=5.5' \
+        >/dev/null || warn "Docker Compose could not be installed: the tests that compare with it will be skipped"
+}
+
 # Debian packages no S3 server. Snapshots are tested with its restic and rclone, and with recent ones.
 install_s3() {
     if [ -x .venv/restic/bin/rclone ]; then return 0; fi
@@ -515,6 +523,9 @@ plan_venv() {
     fi
     if { wants test || wants bench; } && has micromamba && venv_lacks traefik/bin/traefik; then
         plan "in .venv: Traefik, from conda-forge" install_traefik
+    fi
+    if wants test && has micromamba && venv_lacks compose/bin/docker-compose; then
+        plan "in .venv: Docker Compose, from conda-forge" install_compose
     fi
     if wants test && has apt-get && venv_lacks needrestart; then plan "in .venv: needrestart" fetch_needrestart; fi
     if wants quick && venv_lacks docker-cli/bin/docker; then

@@ -23,7 +23,7 @@ jobs:
           fetch-depth: 0 # the upgrade tests run earlier releases
           persist-credentials: false
 
-      - uses: mamba-org/setup-micromamba@v2 # for Traefik, SeaweedFS, restic and rclone
+      - uses: mamba-org/setup-micromamba@v2 # for Compose, Traefik, SeaweedFS, restic and rclone
         with:
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
           init-shell: none

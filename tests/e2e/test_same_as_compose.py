@@ -1,6 +1,6 @@
 """Hooks and dependencies: the same projects under Compose and, as a deployer, under swarmpy, on one Engine.
 
-Each container appends what it does to a file of the node. $SWARMPY_COMPOSE names another Compose program.
+Each container appends what it does to a file of the node.
 """
 
 import os
@@ -10,13 +10,19 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import yaml
 
-from tests import engines
+from tests import docker_compose, engines
 from tests.e2e.cluster import wait_until
 from tests.e2e.outsider import Outsider
 from tests.e2e.private_labs import new_lab
 from tests.e2e.stacks import BUSYBOX, FAST
 
-pytestmark = [pytest.mark.lab, pytest.mark.debian13, pytest.mark.full, pytest.mark.timeout(900)]
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.compose,
+    pytest.mark.debian13,
+    pytest.mark.full,
+    pytest.mark.timeout(900),
+]
 
 
 def sh(script):
@@ -61,10 +67,8 @@ class Project:
             self.user = Outsider(cluster, folder / f"{name}-home", token.strip(), "m1")
 
     def compose(self, *words):
-        plugins = engines.unpacked("sid") / "usr/libexec/docker/cli-plugins"
-        program = os.environ.get("SWARMPY_COMPOSE") or plugins / "docker-compose"
         variables = os.environ | {"DOCKER_HOST": self.cluster.socket("m1", "ENGINE_HOST")}
-        command = [program, "-p", self.name, "-f", self.file, *words]
+        command = [docker_compose.PROGRAM, "-p", self.name, "-f", self.file, *words]
         return subprocess.run(
             command, env=variables, capture_output=True, text=True, check=False, timeout=120
         )

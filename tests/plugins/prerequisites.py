@@ -17,7 +17,7 @@ import pytest
 
 from swarmpy.lab import preflight
 from swarmpy.lab.errors import LabError
-from tests import docker_cli, engines, needrestart, postgres, restic_servers
+from tests import docker_cli, docker_compose, engines, needrestart, postgres, restic_servers
 from tests.applications import base_images
 from tests.qemu import stock_kernel
 from tests.uml import machine as uml
@@ -128,6 +128,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "qemu": _qemu,
     "root": _root,
     "docker_cli": _docker_cli,
+    "compose": docker_compose.missing,
     "debian13": _debian13,
     "apt": lambda: "" if shutil.which("apt-get") else "needs Debian or Ubuntu",
     "needrestart": lambda: (
