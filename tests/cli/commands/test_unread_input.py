@@ -1,4 +1,4 @@
-"""`run` and `exec` without -i warn of input, and leave it and the exit code alone."""
+"""`exec` without -i warns of input, and leaves it and the exit code alone."""
 
 import os
 import socket
@@ -9,14 +9,12 @@ import pytest
 
 from swarmpy.cli.commands.task_access import execute
 from swarmpy.client.api import Client
-from swarmpy.features.oneoff.cli import handlers
 
 DUMP = b"insert into orders values (1);\n"
-EXITED = {"id": "t", "warnings": [], "state": "exited", "delivered": True, "exit_code": 3}
 
 
-@pytest.fixture(params=["run", "exec"])
-def psql(request, swarmpy, monkeypatch):
+@pytest.fixture
+def psql(swarmpy, monkeypatch):
     """A command that exits with 3. `meanwhile` is called while it runs."""
 
     def upgrade(*_args):
@@ -26,15 +24,14 @@ def psql(request, swarmpy, monkeypatch):
         return ours, None
 
     def warnings(*flags):
-        done = swarmpy(request.param, *flags, "db", "psql")
+        done = swarmpy("exec", *flags, "db", "psql")
         assert (done.code, done.out) == (3, "")
         return done.err.count("add -i")
 
-    monkeypatch.setattr(Client, "call", lambda *_args, **_more: EXITED | {"Id": "t", "ExitCode": 3})
+    monkeypatch.setattr(Client, "call", lambda *_args, **_more: {"Id": "t", "ExitCode": 3})
     monkeypatch.setattr(execute, "container_path", lambda *_: "/containers/t")
     monkeypatch.setattr(execute, "copy_input", lambda _: None)
-    for module in (execute, handlers):
-        monkeypatch.setattr(module, "upgrade", upgrade)
+    monkeypatch.setattr(execute, "upgrade", upgrade)
     command = SimpleNamespace(warnings=warnings, meanwhile=lambda: None)
     return command
 

@@ -1,4 +1,4 @@
-"""The warning of `exec` and `run` about input that the command does not get, because -i is missing."""
+"""The warning of `exec` about input that the command does not get, because -i is missing."""
 
 import fcntl
 import os

@@ -3,6 +3,7 @@
 import os
 import signal
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -13,7 +14,6 @@ from typing import Any
 from swarmpy.cli.commands.task_access import execute
 from swarmpy.cli.commands.task_access.connection import upgrade
 from swarmpy.cli.commands.task_access.execute import STDERR, STDIN, STDOUT
-from swarmpy.cli.commands.task_access.unread_input import warning_of_unread_input
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
@@ -46,10 +46,10 @@ def run(parsed: ParsedArgs) -> int:
     path = f"{PATH}/{created['id']}"
     for warning in created["warnings"]:
         warn(warning)
-    with warning_of_unread_input(parsed), _leased(parsed.host, path):
+    with _leased(parsed.host, path):
         _wait_while("preparing", lambda: client.get(path))
         with upgrade(client, f"{path}/attach")[0] as sock:
-            _run_attached(parsed, client, path, sock)
+            _run_attached(client, path, sock, stdin=options["Stdin"], terminal=options["Tty"])
         return _exit_code(client, path)
 
 
@@ -62,8 +62,7 @@ def _options(parsed: ParsedArgs) -> dict[str, Any]:
             f"{command[0]} is not a command: options go before the service, and those for the image's "
             f"entrypoint after --, as in `{parsed.path} [OPTIONS] {reference} -- ARG`"
         )
-    if parsed.get_bool("interactive") and parsed.get_bool("tty") and not os.isatty(STDIN):
-        raise CommandError("the input device is not a TTY: leave out -t to pass a file or a pipe")
+    stdin, terminal = _streams(parsed)
     return {
         "Service": reference,
         "Args": command,
@@ -71,11 +70,38 @@ def _options(parsed: ParsedArgs) -> dict[str, Any]:
         "Env": parsed.get_list("env"),
         "User": parsed.get_str("user"),
         "Workdir": parsed.get_str("workdir"),
-        "Stdin": parsed.get_bool("interactive"),
-        "Tty": parsed.get_bool("tty"),
+        "Stdin": stdin,
+        "Tty": terminal,
         "NoVolumes": parsed.get_bool("no-volumes"),
         "Hold": parsed.get_bool("hold"),
     }
+
+
+def _streams(parsed: ParsedArgs) -> tuple[bool, bool]:
+    """Return whether the command gets standard input, and whether it gets a terminal. Raises CommandError."""
+    if parsed.has("tty") and parsed.has("no-tty"):
+        raise CommandError("--tty conflicts with --no-tty: use one of them")
+    stdin = parsed.get_bool("interactive") if parsed.has("interactive") else not _is_in_background()
+    if sys.__stdin__ is None:  # it was closed, so a connection to the daemon may get its descriptor
+        stdin = False
+    terminal = stdin and os.isatty(STDIN) and os.isatty(STDOUT)
+    if parsed.has("tty"):
+        terminal = parsed.get_bool("tty")
+    elif parsed.has("no-tty"):
+        terminal = not parsed.get_bool("no-tty")
+    if stdin and terminal and not os.isatty(STDIN):
+        raise CommandError(
+            "the input device is not a TTY: leave out -t to pass a file or a pipe, or add --interactive=false"
+        )
+    return stdin, terminal
+
+
+def _is_in_background() -> bool:
+    """Return whether reading the terminal would stop this process, as after `&` or under `timeout`."""
+    try:
+        return os.tcgetpgrp(STDIN) != os.getpgrp()
+    except OSError:  # it is not the controlling terminal
+        return False
 
 
 @contextmanager
@@ -97,18 +123,17 @@ def _leased(host: str, path: str) -> Iterator[None]:
             Client(host, timeout=RENEW_INTERVAL).call("DELETE", path)
 
 
-def _run_attached(parsed: ParsedArgs, client: Client, path: str, sock: socket.socket) -> None:
+def _run_attached(client: Client, path: str, sock: socket.socket, *, stdin: bool, terminal: bool) -> None:
     """Start the command, and return when its output has ended."""
-    terminal = parsed.get_bool("tty")
     output: Future[None] = Future()
     threading.Thread(target=_copy_output, args=(sock, terminal, output), daemon=True).start()
     _wait_while("ready", lambda: client.call("POST", f"{path}/start"))
     with ExitStack() as stack:
-        stack.enter_context(_forwarding_signals(parsed.host, path))
+        stack.enter_context(_forwarding_signals(client.host, path))
         _wait_while("starting", lambda: client.get(path))
         if terminal:
-            stack.enter_context(execute.following_size(parsed.host, path))
-        if parsed.get_bool("interactive"):
+            stack.enter_context(execute.following_size(client.host, path))
+        if stdin:
             if terminal:
                 stack.enter_context(execute.raw_terminal())
             threading.Thread(target=execute.copy_input, args=(sock,), daemon=True).start()

@@ -35,7 +35,7 @@ def derive(service: Service, template: str, command: CreateOneOff) -> str:
     if len(text.encode()) > MAX_SPEC_BYTES:
         raise InvalidArgument(
             f"the command and the service's spec exceed {MAX_SPEC_BYTES} bytes: pass large data on "
-            "standard input, with -i"
+            "standard input"
         )
     return text
 
