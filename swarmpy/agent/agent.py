@@ -203,6 +203,10 @@ class Agent:
         """Return what this node's proxy has served, by service name."""
         return await self._network.proxy.totals() if self._network.proxy else {}
 
+    def record_refusal(self, task_id: str, call: str) -> None:
+        """Report a call that a task's read-only Docker socket has refused."""
+        self._worker.record_refusal(task_id, call)
+
     def info(self) -> dict[str, str]:
         """Return the agent's entries for `NodeView.info`."""
         return {name: value for part in self._parts for name, value in part.info().items()}

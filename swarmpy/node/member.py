@@ -208,6 +208,10 @@ class ClusterMember:
         """Return what this node's proxy has served, by service name."""
         return await self._agent.request_totals()
 
+    def record_refusal(self, task_id: str, call: str) -> None:
+        """Report a call that a task's read-only Docker socket has refused."""
+        self._agent.record_refusal(task_id, call)
+
     def _manager_addresses(self, own_address: str) -> list[tuple[str, str]]:
         known = self._agent.managers or self.record.managers
         return [(one, own_address if one == self.record.node_id else address) for one, address in known]

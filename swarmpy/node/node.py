@@ -146,6 +146,11 @@ class Node:
         """Return what this node's proxy has served, by service name."""
         return await self._member.request_totals() if self._member else {}
 
+    def record_refusal(self, task_id: str, call: str) -> None:
+        """Report a call that a task's read-only Docker socket has refused."""
+        if self._member:
+            self._member.record_refusal(task_id, call)
+
     async def start(self) -> None:
         """Resume the membership stored on disk, if any.
 

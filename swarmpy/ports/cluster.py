@@ -231,6 +231,9 @@ class LocalNode(Protocol):
     async def request_totals(self) -> Mapping[str, Versions]:
         """Return what this node's proxy has served, by service name. Needs no quorum."""
 
+    def record_refusal(self, task_id: str, call: str) -> None:
+        """Report a call that a task's read-only Docker socket has refused."""
+
     async def init(self, request: InitRequest) -> str:
         """Create a cluster and return this node's ID."""
 

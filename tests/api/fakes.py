@@ -260,6 +260,7 @@ class FakeLocal:
             managers=(("node1".ljust(25, "0"), "10.0.0.1:2377"),), cluster_id="cluster".ljust(25, "0"),
         )  # fmt: skip
         self.calls: list[object] = []
+        self.refusals: list[tuple[str, str]] = []
         self.expected: set[str] = set()
         self.engine_networks: dict[str, Any] | None = None
         """The fake Engine's networks, to which attached networks are added."""
@@ -274,6 +275,9 @@ class FakeLocal:
 
     async def request_totals(self) -> dict[str, Versions]:
         return {"web": Versions(Counts.of([0, 7, 0, 0, 1, 5, 2, *[0] * 17, 1]))}
+
+    def record_refusal(self, task_id: str, call: str) -> None:
+        self.refusals.append((task_id, call))
 
     def metrics(self) -> None:
         return None

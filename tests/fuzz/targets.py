@@ -104,6 +104,7 @@ from swarmpy.lab import layout
 from swarmpy.lab.errors import LabError
 from swarmpy.model import (
     acme,
+    api_calls,
     bundles,
     codec,
     compression,
@@ -1732,6 +1733,14 @@ def pins_of_a_node(text: str) -> None:
     assert bool(pins.difference("w1", theirs, theirs)) == theirs.has_other_source
     with suppress(Refusal):
         assert pins.difference("w1", theirs, pins.from_locks(b"/python-3.15.1-", b""))
+
+
+@target(_joined("GET", " ", "/", "/v1.44", "containers", "images", "logs", "json", "*", "hunter2", "\x1b"))
+def refused_calls(text: str) -> None:
+    method, _, path = text.partition(" ")
+    name = api_calls.name_call(method, path)
+    assert api_calls.is_call_name(name)
+    assert re.fullmatch(r"[A-Z*]{1,6} /[a-z/*]{1,30}", name)
 
 
 @target(_joined("ssh://", "https://", "git@", "host", ":", "22", "/", "-o", "[::1]"))

@@ -39,6 +39,7 @@ from swarmpy.agent.tasks.lifecycle_hooks import PostStartHooks
 from swarmpy.agent.tasks.listeners import ListenerMonitor
 from swarmpy.agent.tasks.readiness import ReadinessMonitor
 from swarmpy.agent.tasks.settled import SettledTasks
+from swarmpy.model.api_calls import MAX_REFUSED_CALLS
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import Assignments, ManagerPeer, Payload, Payloads
 from swarmpy.model.objects import TaskStatus
@@ -296,6 +297,20 @@ class Worker:
         """Shut a task down as if the leader had asked for it."""
         local = self.tasks[key]
         self.tasks[key] = replace(local, assigned=replace(local.assigned, desired=TaskState.SHUTDOWN))
+        self.save_soon()
+
+    def record_refusal(self, key: str, call: str) -> None:
+        """Report a call that the task's Docker socket has refused, if it is among the first."""
+        local = self.tasks.get(key)
+        if local is None or local.status.state in TERMINAL:
+            return
+        known = local.status.refused_calls
+        if call in known or len(known) >= MAX_REFUSED_CALLS:
+            return
+        logger.warning("read-only Docker socket refused a call: task=%s call=%s", local.assigned.name, call)
+        status = replace(local.status, refused_calls=(*known, call))
+        self._update_task(key, status=status)
+        self._session.report(key, status)
         self.save_soon()
 
     def started_tasks(self) -> set[str]:

@@ -15,7 +15,8 @@ from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.forward import forward_to_engine, to_response
 from swarmpy.api.router import Request, Router
 from swarmpy.model import decoding
-from swarmpy.plan.api_socket import CLUSTER, LABEL, READ_ONLY
+from swarmpy.model.api_calls import name_call
+from swarmpy.plan.api_socket import CLUSTER, LABEL, READ_ONLY, task_of_listener
 
 _ID = r"[A-Za-z0-9][A-Za-z0-9_.-]*"
 _ALLOWED_PATHS = re.compile(
@@ -36,6 +37,8 @@ class ReadOnlyApi:
         """Serve an allowed request and redact the response. Raises HttpError 403 for any other."""
         allowed = _ALLOWED_PATHS.fullmatch(request.rel_url.raw_path)
         if allowed is None or request.method not in ("GET", "HEAD"):
+            task_id = task_of_listener(str(request.get_extra_info("sockname")))
+            self._context.local.record_refusal(task_id, name_call(request.method, request.rel_url.raw_path))
             raise HttpError(
                 403,
                 f"this request is not allowed, because the task has the label {LABEL}={READ_ONLY}: it may "

@@ -228,6 +228,7 @@ LABELS: dict[str, Rule] = {
     dependencies.OPTIONAL_LABEL: free,
     **_prefixed(free, "docker-socket", "image", "image.platforms"),  # checked with the mount or the image
     **_prefixed(free, "default.docker-socket", "default.schedule-timezone"),  # the first with the mount
+    **_prefixed(free, "default.socket-refusals"),
     **_prefixed(free, "checkpoint", "may-complete", "release-snapshot", "temporary"),
     **_prefixed(free, "compose", "restart-in-place"),
     **_prefixed(free, "built", "built-over", "drain-delay", "listen-wait", "move-timeout", "skip-rebalance"),

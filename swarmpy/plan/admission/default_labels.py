@@ -1,7 +1,8 @@
-"""The service labels `io.swarmpy.default.NAME`, which give a service another default for `io.swarmpy.NAME`.
+"""The service labels `io.swarmpy.default.NAME`, which give a service another default.
 
-An upgrade writes one where a default has changed under a service. No file has it then, so it outlasts the
-updates that leave it out. It ends when the service sets that label itself, or has no use for it any more.
+An upgrade writes one where a default has changed under a service, and an operator to cure a problem. No file
+has it then, so it outlasts the updates that leave it out. It ends when the service makes the choice itself,
+or has no use for it any more.
 """
 
 from collections.abc import Callable, Iterator
@@ -15,7 +16,7 @@ from swarmpy.plan import api_socket
 
 
 class DefaultLabel(NamedTuple):
-    """One such label, with its only value."""
+    """One such label, with the only value that it is stored with."""
 
     label: str
     value: str
@@ -24,6 +25,8 @@ class DefaultLabel(NamedTuple):
     effect: str
     flags: str
     """The flags of `service update` that end it."""
+    usual: str | None = None
+    """The value that ends it, if no label `io.swarmpy.NAME` does."""
 
     def is_on(self, spec: ServiceSpec) -> bool:
         """Return whether the spec has the label, and it has an effect there."""
@@ -48,14 +51,22 @@ TIMEZONE = DefaultLabel(
     "its schedule is in UTC, whatever its TZ",
     "--schedule-timezone ZONE",
 )
-ALL = (SOCKET, TIMEZONE)
+REFUSALS = DefaultLabel(
+    "io.swarmpy.default.socket-refusals",
+    "ignore",
+    lambda spec: any(map(api_socket.is_docker_socket, spec.task_template.container.mounts)),
+    "calls that its Docker socket refuses are not reported",
+    "--label-add io.swarmpy.default.socket-refusals=report",
+    usual="report",
+)
+ALL = (SOCKET, TIMEZONE, REFUSALS)
 
 
 def labels_for(spec: ServiceSpec, old: Service | None) -> dict[str, str]:
     """Return the labels that a service is stored with, if it is created or changed from `old` with `spec`."""
     labels = dict(spec.labels)
     for default in ALL:
-        if not default.applies_to(spec):
+        if not default.applies_to(spec) or labels.get(default.label, default.value) == default.usual:
             labels.pop(default.label, None)
         elif old is not None and default.is_on(old.requested.view):
             labels[default.label] = default.value
@@ -66,11 +77,14 @@ def set_labels(raw: dict[str, Any], old: Service | None) -> None:
     """Give a normalised spec the labels that it is stored with. Raises InvalidArgument."""
     spec = convert_spec(ServiceSpec, raw)
     for default in ALL:
-        if spec.labels.get(default.label, default.value) != default.value:
-            raise InvalidArgument(
-                f"invalid label {default.label}: its only value is {default.value}. For any other, set the "
-                f"label {default.label.replace('.default.', '.')}"
-            )
+        if spec.labels.get(default.label, default.value) in (default.value, default.usual):
+            continue
+        if default.usual:
+            raise InvalidArgument(f"invalid label {default.label}: use {default.value} or {default.usual}")
+        raise InvalidArgument(
+            f"invalid label {default.label}: its only value is {default.value}. For any other, set the "
+            f"label {default.label.replace('.default.', '.')}"
+        )
     raw["Labels"] = labels_for(spec, old)
 
 

@@ -8,6 +8,7 @@ import posixpath
 
 from msgspec.structs import replace
 
+from swarmpy.model.api_calls import MAX_REFUSED_CALLS, is_call_name
 from swarmpy.model.commands import ReportTasks, Result, WithdrawTask
 from swarmpy.model.ids import is_engine_hostname
 from swarmpy.model.lifecycle import (
@@ -55,7 +56,8 @@ def report(now: int, state: ClusterState, command: ReportTasks) -> Admitted:
         names = status.missing_volumes
         files = status.kept_files[:MAX_KEPT_FILES]
         files = tuple(path[:MAX_PATH_LENGTH] for path in files if path.isprintable())
-        stored = replace(status, missing_volumes=(), kept_files=files)
+        calls = tuple(filter(is_call_name, status.refused_calls[:MAX_REFUSED_CALLS]))
+        stored = replace(status, missing_volumes=(), kept_files=files, refused_calls=calls)
         if stored.hostname and not is_engine_hostname(stored.hostname):
             stored = replace(stored, hostname="")  # it becomes a DNS name
         updated = _transition(now, task, stored)

@@ -3,7 +3,17 @@
 from collections.abc import Iterable
 
 from swarmpy.plan.problem_types import SEVERITIES, Facts, Problem, Source
-from swarmpy.plan.problems import certificates, nodes, paths, pauses, reboots, services, traffic, volumes
+from swarmpy.plan.problems import (
+    certificates,
+    nodes,
+    paths,
+    pauses,
+    reboots,
+    services,
+    sockets,
+    traffic,
+    volumes,
+)
 from swarmpy.plan.rules import Rules
 
 PROBLEMS: tuple[Source, ...] = (
@@ -17,6 +27,7 @@ PROBLEMS: tuple[Source, ...] = (
     services.job_problems,
     services.canary_problems,
     services.rollback_problems,
+    sockets.refusal_problems,
     traffic.error_problems,
     certificates.identity_problems,
     volumes.left_volume_problems,

@@ -240,3 +240,4 @@ async def test_the_read_only_api_shows_no_environment_values_or_driver_options(r
 )  # fmt: skip
 async def test_read_only_api_rejects_other_requests(read_only, request_line):
     assert (await read_only.call(*request_line.split()))[0] == 403
+    assert [call.split()[0] for _, call in read_only.local.refusals] == request_line.split()[:1]

@@ -43,6 +43,7 @@ STEPS = {
     "network-path": _NET_DOCTOR,
     "service": EXPLAIN,
     "job": _SERVICE_LOG,
+    "docker-socket": _SERVICE_LOG,
     "memory-pressure": Step("swarmpy stats --no-stream"),
     "memory-kill": Step("swarmpy service ps --no-trunc {service}"),
     "canary": EXPLAIN,

@@ -325,6 +325,7 @@ def _next_status(
         was_brief=state is TaskState.COMPLETE and container.stays_up is False,
         image_volumes=container.image_volumes if container.alive else (),
         covered_volumes=container.covered_volumes,
+        refused_calls=old.refused_calls,
         reusable_volumes=image_volumes.reusable_volumes(local, container),
         empty_volumes=image_volumes.empty_paths(local, container, state),
         kept_files=local.inspected.kept_files if local.inspected else (),
