@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import json
+import re
 import subprocess
 import sys
 
@@ -136,13 +137,16 @@ def test_a_held_update_a_canary_and_a_checkpoint_are_labelled_too():
     assert all(SOCKET.is_on(service_view(text)) for text in texts)
 
 
-async def test_the_unchanged_file_changes_nothing(rig, run, tmp_path):
+async def test_the_unchanged_file_restarts_nothing(rig, run, tmp_path):
     require("docker_cli")
     stored = stored_state()
     for stack in STACKS:
         listed = await run("stack", "settings", stack)
         assert all(text in listed for text in (SOCKET.effect, TIMEZONE.effect, "--read-as-compose"))
-    assert "is up to date" in await run(*earlier_defaults.deployment(tmp_path, "ours"), "-d")
+    ours = (*earlier_defaults.deployment(tmp_path, "ours"), "-d")
+    changed = {one for line in re.findall("changed: (.*)", await run(*ours)) for one in line.split(", ")}
+    assert changed == {"deploy.labels[io.swarmpy.compose]", "deploy.labels[io.swarmpy.restart-in-place]"}
+    assert "is up to date" in await run(*ours)
     docker = ["docker", "-H", f"unix://{rig.socket}", *earlier_defaults.deployment(tmp_path, "theirs")]
     await asyncio.to_thread(subprocess.run, docker, check=True)
     await finish(rig)

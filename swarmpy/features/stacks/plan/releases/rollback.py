@@ -171,7 +171,7 @@ def plan(
         if not run_jobs and run_once.runs_once(state, target, service_view(text))
     }
     restored = {name: text for name, text in texts.items() if name not in skipped and name not in leave}
-    wanted = tuple((text, _auth(state, kept[name])) for name, text in restored.items())
+    wanted = tuple((text, _auth(state, kept[name])) for name, text in sorted(restored.items()))
     stack = _with_settings(state, target, Stack(target.stack, services=wanted, exact_files=True, user=user))
     draft = Draft(now, without_removed(state), stack, seed, admit)
     for service in owned(state, SERVICE, target.stack):
