@@ -9,7 +9,7 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Service
 from swarmpy.plan.admission import service as services
 from swarmpy.plan.canary import staging
-from swarmpy.plan.dependencies import conditions, first_start, update_order
+from swarmpy.plan.dependencies import conditions, first_start, repeated_runs, update_order
 from swarmpy.plan.dependencies.conditions import Wait
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.state.changes import Change, Put
@@ -23,7 +23,7 @@ def plan(now: int, state: ClusterState) -> Plan:
     for service in state.held_services():
         ahead = _deadlines(now, state, service)
         deadlines += ahead.values()
-        if ahead or any(conditions.unmet(state, service)):
+        if ahead or any(conditions.unmet(state, service)) or _awaits_own_run(state, service):
             continue
         try:
             changes.append(Put(without_hold(now, state, service), "its dependencies met their conditions"))
@@ -31,6 +31,10 @@ def plan(now: int, state: ClusterState) -> Plan:
             continue  # `hold_status` reports it
         state = state.with_changes(changes[-1:], at=now)  # the next release must not take the same port
     return Plan(tuple(changes), now if changes else earliest(deadlines))
+
+
+def _awaits_own_run(state: ClusterState, service: Service) -> bool:
+    return repeated_runs.awaits_current_run(state, service, service.requested.spec)
 
 
 def _deadlines(now: int, state: ClusterState, service: Service) -> dict[str, int]:
@@ -59,6 +63,8 @@ def _waits(now: int, state: ClusterState, service: Service) -> list[Wait]:
     ahead = _deadlines(now, state, service)
     found = [Wait("waiting", f"waiting for {name} to start") for name in ahead]
     found = conditions.waits(now, state, service) + found
+    if _awaits_own_run(state, service):
+        found.append(Wait("waiting", "waiting for its earlier run to end"))
     if found:
         return found
     try:

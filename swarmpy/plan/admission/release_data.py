@@ -83,6 +83,7 @@ def _risky_spec(state: ClusterState, command: AnyCommand) -> ServiceSpec | None:
     """Return the command's spec if it gives a service another image, or runs a job."""
     if not isinstance(command, CreateService | UpdateService):
         return None
+    keeps_run = isinstance(command, UpdateService) and command.keeps_run
     old = state.services.get(command.service) if isinstance(command, UpdateService) else None
     image = image_of(old.requested.spec) if old else ""
     with suppress(ClusterError):  # admission refuses the command
@@ -92,7 +93,7 @@ def _risky_spec(state: ClusterState, command: AnyCommand) -> ServiceSpec | None:
             raw = normalise(parse_spec(command.spec))
             image_references.pin(state, raw, image)
             spec = service_view(compact_json(raw))
-        if is_unscheduled_job(spec) or spec.task_template.container.image != image:
+        if (is_unscheduled_job(spec) and not keeps_run) or spec.task_template.container.image != image:
             return spec
     return None
 

@@ -277,6 +277,8 @@ def apply_update(
     )
     stale = command.version != service.version
     updated, warnings = autoscale.settle_count(service, updated, service_view(command.spec), stale=stale)
+    if command.keeps_run and not (changed or service.held or cron.is_scheduled(service, updated)):
+        return updated, warnings
     return _start_job_iteration(now, state, service, updated), warnings
 
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import DependencyHold, Service
 from swarmpy.model.specs import compact_json, parse_spec
-from swarmpy.plan.dependencies import update_order
+from swarmpy.plan.dependencies import repeated_runs, update_order
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec, with_replicas
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
 from swarmpy.state.cluster_state import ClusterState
@@ -42,7 +42,7 @@ def hold_update(now: int, state: ClusterState, old: Service, new: Service) -> Se
         return replace(new, held=DependencyHold(since=now))
     unheld = replace(new, held=None)
     must_wait = dependencies.from_labels(new.view.labels) or any(update_order.interrupted(state, unheld))
-    if not new_tasks or not must_wait:
+    if not new_tasks or not (must_wait or repeated_runs.awaits_current_run(state, old, new.spec)):
         return unheld
     since = now
     if new.view.mode.api_name == "replicated":

@@ -320,25 +320,23 @@ def test_job_does_not_run_again_because_more_nodes_have_its_source():
 
 
 @pytest.mark.parametrize(
-    ("source", "binds", "read_only", "noted"),
+    ("source", "binds", "read_only", "runs"),
     [
         (DATA, {PATH: Bind(project_path="x", has_content=True)}, True, True),
         (DATA, {PATH: Bind(project_path="x", has_content=True)}, False, True),
         (FILE, project_file(), False, True),
         (FILE, project_file(), True, False),  # sent as a config, so a change runs the job
-        (DATA, {}, True, False),
+        (DATA, {}, True, True),
     ],
 )
-def test_unchanged_job_says_that_it_does_not_see_changes_in_the_project(source, binds, read_only, noted):
+def test_awaited_job_runs_each_time_unless_its_files_are_sent(source, binds, read_only, runs):
     stage = cluster(m1=source)
     job = service("job", mounts=[bind(read_only=read_only)], Mode={"ReplicatedJob": {}})
-    assert not any("does not run again" in note for note in stage.deploy(job, binds=binds)[-1].notes)
+    web = service("web", labels={"io.swarmpy.depends-on": "job:completed"})
+    stage.deploy(job, web, binds=binds, is_manual=True)
     stage.report(stage.tasks()[0], TaskState.COMPLETE)
-    note = (
-        f"the job does not run again, even if {PATH} has changed: "
-        "'swarmpy service update --force job' runs it, also before a deployment"
-    )
-    assert (note in stage.deploy(job, binds=binds)[-1].notes) == noted
+    steps = stage.deploy(job, web, binds=binds, is_manual=True)
+    assert [step.name for step in steps if step.command] == (["job"] if runs else [])
 
 
 @pytest.mark.parametrize("seed", sample(range(25), *range(8)))

@@ -62,7 +62,7 @@ def test_the_first_deployment_after_an_upgrade_starts_no_task(tmp_path, keys):
     assert not is_from_compose(service.view.labels)
     before = {task.id for task in shop.state.tasks_of(service.id)}
     shop.shift_level(1)
-    assert is_from_compose(shop.up(**keys).view.labels) != service.view.is_job
+    assert is_from_compose(shop.up(**keys).view.labels)
     shop.advance(60)
     assert {task.id for task in shop.state.tasks_of(service.id)} == before
     assert len(before) == 1

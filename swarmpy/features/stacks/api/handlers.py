@@ -282,6 +282,7 @@ def _stack(name: str, params: _DeployBody) -> stacks.Stack:
         prune=params.prune,
         prune_files=params.prune_files,
         recreate=params.recreate,
+        is_manual=True,
         declared=params.declared,
         binds=params.binds,
         optional=params.optional,

@@ -33,6 +33,8 @@ class Draft:
         """The stage of the next steps."""
         self.replaced: dict[str, Service] = {}
         """The services that were removed in order to be created again, by name."""
+        self.due_steps: dict[str, str] = {}
+        """Why awaited jobs run even if they are unchanged; see jobs.py."""
         self._subjects: dict[str, tuple[str, str]] = {}
         """By warning, the service and volume that it is about. Other services' steps may cause it."""
 
@@ -54,7 +56,8 @@ class Draft:
         diff = tuple(differences(old.view, new.view)) if old and new else ()
         if kind != "service" and old and new and old.id != new.id:
             diff += (Difference("Revision", old.revision, new.revision),)
-        restarts = self.count_restarts(new) if kind == "service" and old and new else 0
+        keeps_run = isinstance(command, c.UpdateService) and command.keeps_run
+        restarts = self.count_restarts(new) if kind == "service" and old and new and not keeps_run else 0
         if changes:
             self.add(Step(kind, name, action, result.id, command, diff, restarts, result.warnings))
         else:

@@ -3,12 +3,9 @@
 from typing import Any
 
 from swarmpy.features.stacks.plan.deploy.draft import Draft
-from swarmpy.features.stacks.plan.deploy.model import Difference
 from swarmpy.model.labels import compose
 from swarmpy.model.specs import compact_json, service_view
 from swarmpy.plan import levels
-
-_PATHS = {f"Labels[{label}]" for label in (compose.LABEL, compose.IN_PLACE_LABEL)}
 
 
 def add_labels(draft: Draft, spec: dict[str, Any]) -> None:
@@ -20,8 +17,3 @@ def add_labels(draft: Draft, spec: dict[str, Any]) -> None:
     if keys.restart_in_place and not service_view(compact_json(spec)).is_job:
         labels[compose.IN_PLACE_LABEL] = "true"
     spec["Labels"] = labels | (spec.get("Labels") or {})
-
-
-def without_labels(changed: tuple[Difference, ...]) -> tuple[Difference, ...]:
-    """Return the other differences. These labels alone are no reason to run a job again."""
-    return tuple(item for item in changed if item.path not in _PATHS)

@@ -100,6 +100,8 @@ class Stack:
     prune: bool = False
     prune_files: bool = False
     recreate: bool = False
+    is_manual: bool = False
+    """Whether it comes from `stack deploy`, and not from a commit, a rollback or a clone."""
     is_partial: bool = False
     """Whether it is only added to the deployed stack, whose services and their files stay as they are."""
     declared: frozenset[str] = frozenset()

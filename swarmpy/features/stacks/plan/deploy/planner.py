@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.deploy import binds, files, inherited, networks, recreate, services
+from swarmpy.features.stacks.plan.deploy import binds, files, inherited, jobs, networks, recreate, services
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import Stack, StackError, Step, Survey
 from swarmpy.model import commands as c
@@ -57,6 +57,7 @@ def _plan(
         networks.ensure(draft, spec, state)
     for file in stack.files:
         files.ensure(draft, file, names)
+    draft.due_steps = jobs.due_steps(state, stack)
     services.deploy(draft, bound.placements)
     if not stack.exact_files:
         _check_host_ports(state, stack)

@@ -5,8 +5,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from swarmpy.features.stacks.plan.deploy import databases, lifecycle, optional, renamed
-from swarmpy.features.stacks.plan.deploy.bind_placement import Placement, checked_mounts, is_node_constraint
+from msgspec import structs
+
+from swarmpy.features.stacks.plan.deploy import databases, jobs, lifecycle, optional, renamed
+from swarmpy.features.stacks.plan.deploy.bind_placement import Placement
 from swarmpy.features.stacks.plan.deploy.diff import differences
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import Difference, StackError, Step
@@ -25,15 +27,13 @@ from swarmpy.plan.admission.volume.shared import obsolete_warnings
 from swarmpy.plan.admission.volume.warnings import definition_conflicts
 from swarmpy.plan.allocator.attachments import PREDEFINED
 from swarmpy.plan.cron.notes import deployment_notes
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.orchestrator import update
 from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.orchestrator.progress import has_exhausted_restarts
-from swarmpy.plan.releases.data import is_undone
+from swarmpy.plan.releases.data import is_unscheduled_job
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.plan.access.specs import NET_RAW, keeps_net_raw_dropped
-
-_CONSTRAINTS = "TaskTemplate.Placement.Constraints"
 
 
 def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
@@ -226,44 +226,48 @@ def _update(draft: Draft, old: Service, spec: dict[str, Any], auth: str, placeme
     command = c.UpdateService(service=old.id, version=old.version, spec=compact_json(spec), auth=auth)
     draft.admit("service", desired.name, "update", command)
     changed = draft.steps[-1].differences
-    runs_once = not mode_of(old).rolling and old.runs is None
-    if runs_once:
-        changed = lifecycle.without_labels(changed)
-    if reason := restarted or _reason_to_update(draft, old, auth, runs_once=runs_once):
+    is_job = old.runs is None and is_unscheduled_job(desired)
+    has_new_auth = auth not in ("", old.auth)
+    if reason := restarted or _reason_to_update(draft, old, is_job=is_job):
         draft.amend(notes=(reason,))
-    elif not changed or (runs_once and placement and _only_follow_sources(changed, placement)):
-        draft.state = before
-        draft.steps.pop()
+    elif is_job and not draft.stack.exact_files and not jobs.changes_work(changed, placement):
+        changed = tuple(filter(jobs.is_label, changed))
+        if (changed or has_new_auth) and gate_is_open(before):
+            _keep_run(draft, before, old, command)
+    if has_new_auth:
+        draft.amend(notes=("its registry credentials are replaced",))
+    elif not (changed or reason):
+        _undo_step(draft, before)
         draft.add(Step("service", old.name, "keep", old.id))
-        if runs_once and (paths := _project_sources(draft, desired)):
-            note = (
-                f"the job does not run again, even if {' or '.join(paths)} has changed: "
-                f"'swarmpy service update --force {old.name}' runs it, also before a deployment"
-            )
-            draft.amend(notes=(note,))
+
+
+def _keep_run(draft: Draft, before: ClusterState, job: Service, command: c.UpdateService) -> None:
+    """Replace the job's step with one that changes only its labels and credentials, and does not run it."""
+    labels = draft.state.services[job.id].requested.view.labels
+    text = compact_json(parse_spec(job.spec) | {"Labels": labels})
+    _undo_step(draft, before)
+    draft.admit("service", job.name, "update", structs.replace(command, spec=text, keeps_run=True))
+
+
+def _undo_step(draft: Draft, before: ClusterState) -> None:
+    draft.state = before
+    draft.steps.pop()
 
 
 def _restarted_dependency(draft: Draft, name: str) -> str:
-    """Return a note if the deployment replaces the tasks of a dependency with `restart: true`, or ""."""
+    """Return a note if the deployment changes the tasks of a dependency with `restart: true`, or ""."""
     keys = draft.stack.optional.get(name)
     if keys is None or not keys.restart_with:
         return ""
     for step in draft.steps:
-        if step.kind == "service" and step.name in keys.restart_with and step.restarts:
+        is_changed = step.restarts and not all(map(jobs.is_label, step.differences))
+        if step.kind == "service" and step.name in keys.restart_with and is_changed:
             return f"it restarts after {step.name}, as `depends_on` asks"
     return ""
 
 
-def _project_sources(draft: Draft, spec: ServiceSpec) -> list[str]:
-    """Return the paths of the project that the service binds. Their content is not part of its spec."""
-    binds = {mount.source: draft.stack.binds.get(mount.source) for mount in checked_mounts(spec)}
-    return [source for source, bind in binds.items() if bind and bind.project_path and bind.has_content]
-
-
-def _reason_to_update(draft: Draft, old: Service, auth: str, *, runs_once: bool) -> str:
+def _reason_to_update(draft: Draft, old: Service, *, is_job: bool) -> str:
     """Return what an update does even if the spec is unchanged, or ""."""
-    if auth not in ("", old.auth):
-        return "its registry credentials are replaced"
     if old.update is not None and old.update.state in update.PAUSED_STATES and not old.update.by_user:
         if draft.state.services[old.id].update == old.update:
             return (
@@ -271,19 +275,9 @@ def _reason_to_update(draft: Draft, old: Service, auth: str, *, runs_once: bool)
                 f"'swarmpy service update --force {old.name}' tries it again"
             )
         return "its paused update is resumed"
-    if runs_once and has_exhausted_restarts(draft.state, old):
-        return "the job has failed, and runs again"
-    if runs_once and is_undone(draft.state, old):
-        return "its work was rolled back with the data, so it runs again"
-    return ""
-
-
-def _only_follow_sources(changed: tuple[Difference, ...], placement: Placement) -> bool:
-    """Return whether only the constraints for bind sources change, which is no reason to repeat a job."""
-    return [item.path for item in changed] == [_CONSTRAINTS] and all(
-        is_node_constraint(text) and text not in placement.own_constraints
-        for text in {*changed[0].old} ^ {*changed[0].new}
-    )
+    if not is_job:
+        return ""
+    return jobs.reason_to_repeat(draft.state, old) or draft.due_steps.get(old.name.lower(), "")
 
 
 def _remaining(draft: Draft, service: Service, desired: ServiceSpec) -> Iterator[str]:

@@ -96,7 +96,7 @@ def apply_steps(ledger: Ledger, release: Release, admit: AdmitStep, *, at_least:
             break
         ledger.apply(changes)
         done += 1
-        if step.service_name:
+        if step.service_name and not step.keeps_run:
             changed.add(step.service_name)
     if done or not remaining:
         release = replace(release, steps=steps.encode(remaining[done:]), changed=tuple(sorted(changed)))

@@ -85,6 +85,8 @@ def default_target(state: ClusterState, current: Release, *, run_jobs: bool = Fa
     """
     with_jobs = run_jobs or current.state == "failed"
     found = history.last_successful(state, current.stack, current.number)
+    if any(service.view.is_job for service in filter(None, map(state.service_named, current.failed))):
+        return found
     while found is not None and not _differs(state, found, current, with_jobs=with_jobs):
         found = history.last_successful(state, current.stack, found.number)
     return found

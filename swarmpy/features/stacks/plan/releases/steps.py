@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 
 from swarmpy.features.stacks.plan.deploy import Step
 from swarmpy.model import codec
-from swarmpy.model.commands import AnyCommand
+from swarmpy.model.commands import AnyCommand, UpdateService
 
 MAX_BYTES = 256 * 1024
 """Limit for a release's compressed steps, and for its compressed specs. Both must fit in a Raft log entry."""
@@ -25,6 +25,11 @@ class StoredStep(codec.StrictStruct, frozen=True, kw_only=True):
         """The name of its object if that is a service, or else ""."""
         kind, _, name = self.subject.partition(" ")
         return name if kind == "service" else ""
+
+    @property
+    def keeps_run(self) -> bool:
+        """Whether it changes a job without running it. A job among `Release.changed` counts as run."""
+        return isinstance(self.command, UpdateService) and self.command.keeps_run
 
 
 def from_plan(steps: Iterable[Step]) -> list[StoredStep]:
