@@ -61,6 +61,7 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Generic resources assigned to the task."""
     job: bool = False
     may_complete: bool = False
+    """Whether to watch if it listens, and if its exit is its own; see `plan.orchestrator.completion`."""
     node_networks: tuple[NodeNetwork, ...] = ()
     exclusive_volumes: tuple[str, ...] = ()
     """The single-writer volumes. The task does not start while a stopping container writes to one."""

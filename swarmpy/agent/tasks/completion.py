@@ -1,60 +1,116 @@
-"""Watches the first minute of the tasks that may complete (see `plan.orchestrator.completion`).
+"""Watches the tasks that may complete (see `plan.orchestrator.completion`) for listeners and signals.
 
-Only a task that was watched from its start to its exit counts as brief. After a signal, an Engine outage or a
-restart of the daemon, its exit may not be its own, so its restart policy applies.
+An exit is a process's own only if the Engine's events were being read when it happened, and none told of a
+signal. So the watch goes on after a restart of the daemon or the Engine, but an exit during one is not known
+to be the end of its work.
 """
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from math import inf
 
 from msgspec.structs import replace
 
-from swarmpy.model.labels.completion import WINDOW
-from swarmpy.plan.agent.tasks.model import Container
-from swarmpy.ports import Sockets
+from swarmpy.model.lifecycle import TERMINAL
+from swarmpy.model.specs import SECOND, template_view
+from swarmpy.plan.agent.tasks.model import Container, LocalTask
+from swarmpy.ports import NodeClock, Sockets
 
-POLL_INTERVAL = 0.25
-"""Seconds between checks for a listener."""
+MIN_INTERVAL, MAX_INTERVAL = 0.25, 600.0
+INTERVAL_SHARE = 1 / 16
+"""The seconds between checks for a listener grow with the process's age: servers listen early, and workers
+never do.
+"""
 
 
 class CompletionMonitor:
-    """`container_of` finds a task's container in the last listing, and `wake` requests a new plan."""
+    """`container_of` finds a task's container in the last listing, and `wake` requests a new plan.
+
+    Times are the event loop's.
+    """
 
     def __init__(
-        self, sockets: Sockets, container_of: Callable[[str], Container | None], wake: Callable[[], None]
+        self,
+        sockets: Sockets,
+        clock: NodeClock,
+        container_of: Callable[[str], Container | None],
+        wake: Callable[[], None],
     ) -> None:
         self._sockets = sockets
+        self._clock = clock
         self._container_of = container_of
         self._wake = wake
         self._watches: dict[str, asyncio.Task[None]] = {}
-        """By task ID. A watch is done once its task has shown that it stays up."""
+        """By task ID. A watch is done once its task has listened."""
+        self._witnessed: dict[str, float] = {}
+        """By container ID, since when its events have been read without a gap."""
+        self._signalled: dict[str, float] = {}
+        self._blind_until = -inf
 
-    def watch(self, task_id: str) -> None:
-        """Begin to watch a task whose container has just started."""
-        self.forget(task_id)
-        self._watches[task_id] = asyncio.create_task(self._watch(task_id), name="completion")
+    def record_start(self, container_id: str) -> None:
+        """Record that the worker has started a container, which may exit before it is listed."""
+        now = asyncio.get_running_loop().time()
+        self._signalled.pop(container_id, None)
+        if now > self._blind_until:
+            self._witnessed[container_id] = now
 
-    def forget(self, task_id: str) -> None:
-        """Stop watching a task, which then does not count as brief."""
-        if watch := self._watches.pop(task_id, None):
-            watch.cancel()
+    def record_signal(self, container_id: str) -> None:
+        """Record that the Engine has sent a signal to a container's process."""
+        self._signalled[container_id] = asyncio.get_running_loop().time()
 
-    def retain(self, task_ids: Collection[str]) -> None:
-        """Forget all other tasks."""
-        for key in [key for key in self._watches if key not in task_ids]:
-            self.forget(key)
+    def record_gap(self, seconds: float = inf) -> None:
+        """Record that for so long, a process may be stopped without an event."""
+        self._blind_until = max(self._blind_until, asyncio.get_running_loop().time() + seconds)
+        self._witnessed.clear()
+
+    def record_listing(self, containers: Sequence[Container], requested_at: float) -> None:
+        """Take up the processes that have outlived the last gap, and forget removed containers."""
+        listed = {one.id for one in containers}
+        for known in (self._witnessed, self._signalled):
+            for key in [key for key, at in known.items() if key not in listed and at < requested_at]:
+                del known[key]
+        if requested_at > self._blind_until:
+            self._witnessed |= {one.id: requested_at for one in containers if one.alive}
+
+    def watch(self, tasks: Mapping[str, LocalTask], containers: Sequence[Container]) -> None:
+        """Look for listeners in the running containers of the tasks that may complete, and in no others."""
+        for key in [key for key in self._watches if not _may_complete(tasks.get(key))]:
+            self._watches.pop(key).cancel()
+        for one in containers:
+            if one.alive and one.task_id not in self._watches and _may_complete(tasks.get(one.task_id)):
+                age = max(0, self._clock.now() - one.started_at) / SECOND if one.started_at else 0.0
+                watch = self._await_listener(tasks[one.task_id], age)
+                self._watches[one.task_id] = asyncio.create_task(watch, name="completion")
 
     def annotate(self, container: Container) -> Container:
-        """Return the container with what its watch has shown so far."""
-        watch = self._watches.get(container.task_id)
-        return container if watch is None else replace(container, stays_up=watch.done())
+        """Return the container with what has been seen of it."""
+        if (watch := self._watches.get(container.task_id)) is not None and watch.done():
+            return replace(container, has_listened=True)
+        if container.alive or container.id not in self._witnessed or container.id in self._signalled:
+            return container
+        return replace(container, is_own_exit=True)
 
-    async def _watch(self, task_id: str) -> None:
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + WINDOW
-        while loop.time() < deadline:
-            container = self._container_of(task_id)
-            if container and container.alive and await self._sockets.count_listeners(container.pid):
-                break
-            await asyncio.sleep(POLL_INTERVAL)
+    async def _await_listener(self, local: LocalTask, age: float) -> None:
+        on_host = any(one.target == "host" for one in template_view(local.assigned.template).networks)
+        while not await self._listens(self._container_of(local.id), on_host=on_host):
+            interval = min(max(MIN_INTERVAL, age * INTERVAL_SHARE), MAX_INTERVAL)
+            await asyncio.sleep(interval)
+            age += interval
         self._wake()
+
+    async def _listens(self, container: Container | None, *, on_host: bool) -> bool:
+        if container is None or not container.alive:
+            return False
+        if not on_host:
+            return bool(await self._sockets.count_listeners(container.pid))
+        with suppress(OSError):  # the next check tries again
+            found = await self._sockets.host_sockets()
+            return any(one.protocol == "tcp" and one.container_id == container.id for one in found)
+        return False
+
+
+def _may_complete(local: LocalTask | None) -> bool:
+    if local is None or local.status.state in TERMINAL:
+        return False
+    return local.assigned.may_complete and not local.status.has_listened

@@ -46,12 +46,6 @@ class SettledTasks:
             if container.id not in state.settled:
                 planned.setdefault(container.task_id, []).append(container)
         for key, (container, *surplus) in planned.items():
-            if not surplus and key in state.tasks and key not in skipped and _has_started(state.tasks[key]):
-                self._known[container.id] = key, state.tasks[key], container
-
-
-def _has_started(local: LocalTask) -> bool:
-    """Return whether the task is past its start, which includes the watch for an early exit."""
-    if local.status.state is TaskState.RUNNING:
-        return local.status.stays_up or not local.assigned.may_complete
-    return local.status.state > TaskState.RUNNING
+            local = state.tasks.get(key)
+            if local and local.status.state >= TaskState.RUNNING and not surplus and key not in skipped:
+                self._known[container.id] = key, local, container

@@ -204,7 +204,7 @@ class Worker:
         self.polled = asyncio.Event()
         """Set, and then replaced, after each container listing."""
         self._hooks = hooks
-        self._completion = CompletionMonitor(sockets, self.container_of, trigger.wake)
+        self._completion = CompletionMonitor(sockets, clock, self.container_of, trigger.wake)
         self._executor = self._make_executor(sockets, volumes)
         self._make_monitors(sockets, volumes)
 
@@ -290,7 +290,7 @@ class Worker:
     def begin_shutdown(self) -> None:
         """Start no more containers, because the host is shutting down."""
         self._shutting_down = True
-        self._completion.retain(())
+        self._completion.record_gap()
         self._trigger.refresh()
 
     def stop_task(self, key: str) -> None:
@@ -362,7 +362,6 @@ class Worker:
                     self._reconcile(self._containers)
                     active = self._active_task_ids(self._containers)
                     self._network.engine_networks.set_active_tasks(active)
-                    self._completion.retain(active)
                     await self._mounts.retain(active)
                     if self._is_idle and not self._trigger.stale:
                         self._empty.set()
@@ -373,7 +372,7 @@ class Worker:
                 await self._save()
                 await self._wait_for_work(loop.time())
         finally:
-            self._completion.retain(())
+            self._completion.watch({}, ())
             self._answers.set_awaited(())
             self._listeners.set_awaited(())
             self._checks.set_awaited(())
@@ -414,6 +413,7 @@ class Worker:
         self._just_created = {
             key: one for key, one in self._just_created.items() if created_before.get(key) is not one
         }
+        self._completion.record_listing(self._containers, started)
         self.readiness.update(self._containers)
         self._answers.update(self._containers)
         self._checks.update(self._containers)
@@ -454,7 +454,7 @@ class Worker:
                         hook.on_engine_event(event)
                     key = event.labels.get(TASK_LABEL)
                     if event.action == "kill":
-                        self._completion.forget(key or "")
+                        self._completion.record_signal(event.container_id)
                     elif event.action != "create" or not (
                         key in self._in_flight or key in self._just_created
                     ):
@@ -465,7 +465,7 @@ class Worker:
                 refresh_timer.cancel()
             for hook in self._hooks:
                 hook.engine_disconnected()
-            self._completion.retain(())
+            self._completion.record_gap(RETRY_INTERVAL)
             self._trigger.refresh()
             await asyncio.sleep(RETRY_INTERVAL)
 
@@ -505,12 +505,12 @@ class Worker:
         # The last poll may show a new container before all its networks were connected.
         new = {item.id: item for item in self._just_created.values()}
         listed = [container for container in containers if container.id not in new] + list(new.values())
+        self._completion.watch(self.tasks, listed)
+        listed = [self._completion.annotate(one) for one in listed]
         blockers = {key for local in self.tasks.values() for key in local.blockers}
         conditions = self._devices.access, self._shutting_down, self._network.link_errors(), blockers
         settled = self._settled.unchanged(asyncio.get_running_loop().time(), self.tasks, listed, conditions)
-        annotated = [
-            one if one.id in settled else self._annotate(self._completion.annotate(one)) for one in listed
-        ]
+        annotated = [one if one.id in settled else self._annotate(one) for one in listed]
         while True:
             node_state = WorkerState(
                 node=self._facts(),
@@ -590,8 +590,8 @@ class Worker:
                 self._just_created[action.key] = created_container(result, action)
                 needs_poll = False
                 self._exits.record_created(result)
-            if isinstance(action, Start) and self.tasks[action.key].assigned.may_complete:
-                self._completion.watch(action.key)
+            if isinstance(action, Start):
+                self._completion.record_start(action.container_id)
         except (EngineUnavailableError, AlreadyCreatedError) as error:
             self._backoff.record_failure(
                 action.key, f"Engine action will be retried: action={type(action).__name__} error={error}"

@@ -16,6 +16,7 @@ from swarmpy.model.specs import endpoint_view, template_view
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.dependencies.holds import is_awaited
 from swarmpy.plan.network.gaps import NO_DUTIES, ListenerDuties, listener_duties
+from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.orchestrator.health import is_left_to_leader, may_migrate
 from swarmpy.plan.releases.lifecycle_hooks import hooks_must_pass
 from swarmpy.plan.volumes import checkpoints, replicas
@@ -67,7 +68,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         replicated_volumes=tuple(volume.name for volume in replicas.mounted_by(state, task)),
         kept_hostname=kept_hostname(state, service, task),
         log_driver=None if task.view.log_driver else disks.default_log_driver(state),
-        may_complete=task.may_complete,
+        may_complete=not task.one_off and completion.is_watched(service),
         rotate_logs=disks.rotates_logs(state),
         awaited=service is not None and task.status.state < TaskState.RUNNING and is_awaited(state, service),
         expected_answers=_expected_answers(state, service, task),

@@ -2,5 +2,3 @@
 
 LABEL = "io.swarmpy.may-complete"
 """Set by a deployment; see plan/orchestrator/completion.py."""
-WINDOW = 60
-"""Seconds from its start within which a task must exit to count as completed."""

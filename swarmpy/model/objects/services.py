@@ -271,6 +271,8 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     """Set until the gate opens, because a leader of the previous release serves dotfiles without it."""
     initial_passwords: InitialPasswords | None = None
     """Set when a database's password variable changes, until a user confirms that."""
+    has_listened: bool = False
+    """Whether a task that might have completed has listened instead; see plan/orchestrator/completion.py."""
 
     @property
     def view(self) -> ServiceSpec:

@@ -58,10 +58,10 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """The TCP ports that the running container exposes. If there is one, it is the default for routes."""
     unlimited_logs: bool = False
     """Whether the running container's log file is never rotated."""
-    stays_up: bool = False
-    """For a task that may complete, whether it has listened or run for a minute."""
-    was_brief: bool = False
-    """For such a task, whether its node saw it exit with 0 by itself before that."""
+    has_listened: bool = msgspec.field(default=False, name="stays_up")
+    """For a task that may complete, whether its node has seen it listen."""
+    is_own_exit: bool = msgspec.field(default=False, name="was_brief")
+    """For such a task, whether its node saw it exit with 0 by itself instead."""
     answers: tuple[tuple[str, int], ...] = ()
     """By route, the lowest HTTP status with which it has answered a readiness probe."""
     reusable_volumes: tuple[tuple[str, str], ...] = ()
@@ -170,7 +170,7 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     binds_surveyed: bool = False
     """Like the two above, for the sources of its bind mounts and `BindSource` objects."""
     may_complete: bool = False
-    """Whether an early exit with 0 ends it for good; see `plan.orchestrator.completion`."""
+    """Whether its own exit with 0 ends it for good, as decided then; see `plan.orchestrator.completion`."""
     one_off: OneOff | None = None
     """Set for a one-off command. `service_id` is then its own ID, so it gets no replacement or traffic."""
     withheld_repair: str = ""

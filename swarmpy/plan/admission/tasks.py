@@ -24,6 +24,7 @@ from swarmpy.model.objects.tasks import WITHDRAWN_LABEL
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.volumes import missing
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -62,9 +63,10 @@ def report(now: int, state: ClusterState, command: ReportTasks) -> Admitted:
             stored = replace(stored, hostname="")  # it becomes a DNS name
         updated = _transition(now, task, stored)
         if updated is not None:
-            changes.append(Put(updated, f"node reported {status.state.api_name}"))
+            changes.append(Put(completion.decided(state, updated), f"node reported {status.state.api_name}"))
             if names and task.status.state not in TERMINAL:
                 missed.append((task, names))
+    changes += completion.record_servers(state, command.node, command.statuses)
     return [*changes, *missing.record(state, missed)], Result(id=command.node)
 
 

@@ -1,21 +1,27 @@
 """Which exits with 0 end a service's work, instead of being its failure.
 
 Compose restarts no service without `restart`, and Swarm restarts every one. For a service with the label
-`may-complete`, its behaviour decides: a task has completed if it never listened, and exited with 0 by itself
-within its first minute (agent/tasks/completion.py). Once any task has listened or run longer, the service is
-a server or a worker, and is always restarted. Each task inherits that from those before it.
+`may-complete`, its behaviour decides: a task has completed if it exits with 0 by itself
+(agent/tasks/completion.py). Once any of its tasks has listened, the service is a server, and is always
+restarted.
 """
 
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
 from swarmpy.model.labels import NAMESPACE_LABEL
-from swarmpy.model.labels.completion import LABEL, WINDOW
+from swarmpy.model.labels.completion import LABEL
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Service, Task
-from swarmpy.model.specs import SECOND, ServiceSpec
+from swarmpy.model.objects import Service, Task, TaskStatus
+from swarmpy.model.specs import ServiceSpec
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
 NOTE = (
-    "it exited with 0 within a minute and never listened, so it has completed, and runs again only when it "
-    "changes. To keep it running, set `restart: always`"
+    "it exited with 0 and has never listened, so it has completed, and runs again only when it changes. To "
+    "keep it running, set `restart: always`"
 )
 ADVICE = 'it is restarted after each exit: if it is meant to run once, set `restart: "no"`'
 
@@ -25,17 +31,37 @@ def is_undecided(spec: ServiceSpec) -> bool:
     return spec.labels.get(LABEL) == "true" and not spec.routes
 
 
-def may_complete(state: ClusterState, service: Service) -> bool:
-    """Return `Task.may_complete` for a new task of the service."""
-    return is_undecided(service.view) and all(
-        task.may_complete and not task.status.stays_up and task.ran_for <= WINDOW * SECOND
-        for task in state.tasks_of(service.id)
-    )
+def is_watched(service: Service | None) -> bool:
+    """Return whether nodes must watch the service's tasks, also those from before it had the label."""
+    return service is not None and is_undecided(service.view) and not service.has_listened
+
+
+def decided(state: ClusterState, task: Task) -> Task:
+    """Return a task whose own exit has just been reported with whether that completes it."""
+    if not task.status.is_own_exit:
+        return task
+    is_server = any(one.status.has_listened for one in (task, *state.tasks_of(task.service_id)))
+    return replace(task, may_complete=is_watched(state.services.get(task.service_id)) and not is_server)
+
+
+def record_servers(
+    state: ClusterState, node_id: str, statuses: Iterable[tuple[str, TaskStatus]]
+) -> list[Put]:
+    """Mark the services whose tasks a node has seen listen. The mark outlasts those tasks."""
+    if not gate_is_open(state):
+        return []
+    tasks = (state.tasks.get(key) for key, status in statuses if status.has_listened)
+    keys = sorted({task.service_id for task in tasks if task is not None and task.node_id == node_id})
+    return [
+        Put(replace(service, has_listened=True), "a task has listened")
+        for service in filter(None, map(state.services.get, keys))
+        if not service.has_listened
+    ]
 
 
 def has_completed(task: Task) -> bool:
     """Return whether the task is not restarted, although its restart policy says so."""
-    return task.may_complete and task.status.was_brief and task.status.state is TaskState.COMPLETE
+    return task.may_complete and task.status.is_own_exit and task.status.state is TaskState.COMPLETE
 
 
 def is_expected_exit(service: Service, task: Task) -> bool:

@@ -18,7 +18,6 @@ from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskHealth, T
 from swarmpy.model.specs import compact_json, endpoint_view, service_view, template_view
 from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.volumes import anonymous, borrowed, kept
 from swarmpy.state.cluster_state import ClusterState
 
@@ -169,7 +168,6 @@ def new_task(
         service_name=service.name,
         slot=_slot_number(job, slot_key),
         job=job,
-        may_complete=completion.may_complete(state, service),
         node_id=slot_key if isinstance(slot_key, str) else "",
         template=template,
         endpoint=endpoint,

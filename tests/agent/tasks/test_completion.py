@@ -3,48 +3,110 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
+from swarmpy.agent.tasks import completion
+from swarmpy.ports import HostSocket
 from swarmpy.sim.fakes.containers import Behaviour
+from swarmpy.sim.fakes.sockets import SimSockets
 from tests.agent.rig import AgentRig, make_task
 
 
-def outcome(seconds, listens=None, disturb=None):
+def outcome(seconds, listens=None, disturb=None, **fields):
+    """Return whether the task's exit with 0 is reported as its own, and whether it has listened."""
     rig = AgentRig()
     rig.dockerd.behaviours["seed:1"] = Behaviour(runs_for=(seconds, seconds), listen_delay=listens)
 
     async def scenario():
-        await rig.leader.assign(make_task("t1", image="seed:1", may_complete=True))
+        await rig.leader.assign(replace(make_task("t1", image="seed:1", may_complete=True), **fields))
         await rig.boot()
         if disturb:
             await rig.wait_for_state("t1", "running")
             await asyncio.sleep(2)
             await disturb(rig)
-        await rig.wait_for_state("t1", "complete", 100)
+        await rig.wait_for_state("t1", "complete", seconds + 100)
 
     rig.run(scenario)
     status = rig.leader.statuses["t1"]
-    return status.was_brief, status.stays_up
+    return status.is_own_exit, status.has_listened
 
 
-@pytest.mark.parametrize("seconds", [0.001, 58])
-def test_an_early_exit_without_a_listener_is_brief(seconds):
+@pytest.mark.parametrize("seconds", [0.001, 65, 900])
+def test_an_exit_without_a_listener_is_its_own_at_any_time(seconds):
     assert outcome(seconds) == (True, False)
 
 
-@pytest.mark.parametrize(("seconds", "listens"), [(62, None), (10, (9, 9))])
-def test_a_task_that_listens_or_lasts_stays_up(seconds, listens):
-    assert outcome(seconds, listens) == (False, True)
+@pytest.mark.parametrize(("seconds", "listens"), [(10, 9), (200, 180)])
+def test_a_listener_is_found_at_any_time(seconds, listens):
+    assert outcome(seconds, (listens, listens)) == (False, True)
+
+
+def test_a_worker_is_checked_ever_more_seldom(monkeypatch):
+    times = []
+    count = SimSockets.count_listeners
+
+    async def counted(self, pid):
+        times.append(asyncio.get_running_loop().time())
+        return await count(self, pid)
+
+    monkeypatch.setattr(SimSockets, "count_listeners", counted)
+    monkeypatch.setattr(completion, "MAX_INTERVAL", 30)
+    outcome(600)
+    assert len(times) < 110
+    assert times[-1] - times[-2] == pytest.approx(30, abs=1)
 
 
 async def signal(rig):
     rig.dockerd.emit_event("kill", rig.containers_of("t1")[0])
 
 
-async def restart_agent(rig):
+async def restart_agent(rig, seconds=0):
     rig.crash()
+    await asyncio.sleep(seconds)
     await rig.boot()
 
 
-@pytest.mark.parametrize("disturb", [signal, restart_agent])
+async def miss_the_exit(rig):
+    await restart_agent(rig, 30)
+
+
+async def stop_with_the_engine(rig):
+    rig.dockerd.exit_container(rig.containers_of("t1")[0], 0)
+    rig.dockerd.crash()
+    await asyncio.sleep(3)
+    rig.dockerd.restart()
+
+
+async def shut_the_host_down(rig):
+    rig.agent._worker.begin_shutdown()
+
+
+@pytest.mark.parametrize("disturb", [signal, miss_the_exit, stop_with_the_engine, shut_the_host_down])
 def test_an_exit_that_may_not_be_its_own_proves_nothing(disturb):
     assert outcome(20, disturb=disturb) == (False, False)
+
+
+@pytest.mark.parametrize(("listens", "expected"), [(None, (True, False)), ((15, 15), (False, True))])
+def test_the_watch_goes_on_after_a_restart_of_the_daemon(listens, expected):
+    assert outcome(20, listens, restart_agent) == expected
+
+
+def test_a_running_task_is_watched_once_its_service_gains_the_label():
+    async def label(rig):
+        await rig.leader.assign(replace(rig.leader.assignments["t1"], may_complete=True))
+
+    assert outcome(20, (0, 0), label, may_complete=False) == (False, True)
+
+
+@pytest.mark.parametrize("is_its_own", [False, True])
+def test_on_the_host_network_only_its_own_listeners_count(monkeypatch, is_its_own):
+    async def listen(rig):
+        owner = rig.containers_of("t1")[0].id if is_its_own else ""
+
+        async def host_sockets(_self):
+            return [HostSocket("tcp", "::", 22, "sshd", owner)]
+
+        monkeypatch.setattr(SimSockets, "host_sockets", host_sockets)
+
+    template = '{"ContainerSpec": {"Image": "seed:1"}, "Networks": [{"Target": "host"}]}'
+    assert outcome(20, (0, 0), listen, template=template) == (not is_its_own, is_its_own)

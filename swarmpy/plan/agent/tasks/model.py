@@ -115,8 +115,10 @@ class Container(msgspec.Struct, frozen=True):
     unlimited_logs: bool = False
     answers: Mapping[str, Observation] = msgspec.field(default_factory=dict)
     """What it has answered to readiness probes, by route."""
-    stays_up: bool | None = None
-    """Whether it has listened or run for a minute; None unless it has been watched since its start."""
+    has_listened: bool = False
+    """Watched only if its task may complete."""
+    is_own_exit: bool = False
+    """Whether its process is known not to have been stopped by a signal, the Engine or a shutdown."""
     idle_for: float = 0.0
     """Seconds for which it has used no CPU or disk. Measured only while it may be migrating its data."""
 

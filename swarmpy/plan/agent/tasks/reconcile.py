@@ -305,6 +305,8 @@ def _next_status(
     counted = old.listeners
     if state is TaskState.RUNNING:
         counted = listeners.to_report(local.assigned, counted, container.listeners)
+    has_listened = old.has_listened or container.has_listened
+    may_complete = state is TaskState.COMPLETE and local.assigned.may_complete and not has_listened
     ended = not container.alive and container.state != "created"
     unhealthy = state not in TERMINAL and container.health == "unhealthy" and local.assigned.keeps_unhealthy
     if unhealthy:  # only the first output, because every new status is a write to the Raft log
@@ -321,8 +323,8 @@ def _next_status(
         pid=container.pid if container.alive else 0,
         exit_code=container.exit_code if ended else 0,
         ports=_ports(container),
-        stays_up=old.stays_up or bool(container.stays_up),
-        was_brief=state is TaskState.COMPLETE and container.stays_up is False,
+        has_listened=has_listened,
+        is_own_exit=may_complete and container.is_own_exit,
         image_volumes=container.image_volumes if container.alive else (),
         covered_volumes=container.covered_volumes,
         refused_calls=old.refused_calls,

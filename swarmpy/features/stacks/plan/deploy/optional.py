@@ -15,13 +15,12 @@ from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, StackError
 from swarmpy.model import platforms
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.labels import ROUTES_LABEL, completion, dependencies
+from swarmpy.model.labels import ROUTES_LABEL, dependencies
 from swarmpy.model.labels.volumes import FROM_LABEL, parse_lenders
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, service_view
 from swarmpy.plan import constraints
 from swarmpy.plan.admission.placement import placement_warnings
-from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes import kept
 from swarmpy.plan.volumes.homes import home_node_id
@@ -117,10 +116,6 @@ class _Trial:
     def _undo(self) -> None:
         self._draft.state = self._state
         del self._draft.steps[self._steps :]
-
-
-def _has_routes(draft: Draft) -> bool:
-    return any(service_view(text).routes for text, _ in draft.stack.services)
 
 
 # ---------------------------------------------------------------- start order
@@ -295,25 +290,4 @@ def _add_lender(entry: str, spec: Spec) -> None:
     labels[FROM_LABEL] = ",".join(filter(None, (labels.get(FROM_LABEL), entry)))
 
 
-# ---------------------------------------------------------------- no `restart`
-
-
-def _completion(
-    draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys
-) -> Iterator[_Setting]:
-    """Let a new service of a followed or routed stack complete. Any other keeps the behaviour that it has."""
-
-    def edit(spec: Spec) -> None:
-        spec.setdefault("Labels", {})[completion.LABEL] = "true"
-
-    if not keys.may_complete or view.routes or view.is_job:
-        return
-    if before := old or draft.replaced.get(view.name):
-        applies = completion.LABEL in before.requested.view.labels
-    else:
-        applies = is_followed(draft.state, draft.stack.name) or _has_routes(draft)
-    if applies:
-        yield _Setting("the default for `restart`", edit)
-
-
-_FINDERS = (_completion, _start_order, _aliases, _borrowing, _platform, _route_ports)
+_FINDERS = (_start_order, _aliases, _borrowing, _platform, _route_ports)
