@@ -50,6 +50,7 @@ def convert(project: Project, scope: Scope, specs: dict[str, Json], warnings: li
             RestartWith=dependencies.restarted_with(service, scope),
             MayComplete=not service.get("restart") and not service.get("deploy"),
             RestartInPlace="restart_policy" not in service.get("deploy", {}),
+            PullPolicy=service.get("pull_policy", ""),
             RoutePort=_only_port(service),
         )
     return result

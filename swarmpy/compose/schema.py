@@ -301,11 +301,11 @@ def _short_dependencies(node: Node, path: str, context: Context) -> Section:
 
 
 def _pull_policy(node: Node, path: str, context: Context) -> str | None:
-    """Return a policy that a followed stack honours, and warn of any other."""
-    if isinstance(node.value, str) and node.value.lower() in ("always", "missing", "if_not_present"):
+    """Return a policy that deployments honour, and warn of any other."""
+    if isinstance(node.value, str) and node.value.lower() in ("always", "missing", "if_not_present", "never"):
         return node.value.lower()
     if node.value:
-        context.warn(node.where, f"{path} is ignored: a deployment resolves each tag to a digest")
+        context.warn(node.where, f"{path} is ignored: use always, or missing to keep the deployed image")
     return None
 
 

@@ -102,11 +102,7 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
         unread = starter.unread_files(options)
         return Project(error=_explain(problems), warnings=unread, names=(*names, *env_files.missing)), []
     loaded = Project(
-        request=request
-        | {
-            "PullPolicies": _pull_policies(project, options.stack),
-            "TagVariables": image_names.tag_variables(project, options.stack),
-        },
+        request=request | {"TagVariables": image_names.tag_variables(project, options.stack)},
         sections=checked,
         warnings=_limited(warnings),
         names=(*names, *env_files.missing),
@@ -200,12 +196,6 @@ def _names(project: compose.Project, stack: str) -> Iterator[str]:
         for key, definition in project.model.get(kind, {}).items():
             yield from (scope.name(key, definition), f"{kind}.{key}", f'{kind[:-1]} "{key}"')
     yield from (display_name(file.path) for file in project.env_files)
-
-
-def _pull_policies(project: compose.Project, stack: str) -> dict[str, str]:
-    scope = Scope(project.model, stack)
-    services = project.model["services"].items()
-    return {scope.service_name(key): one["pull_policy"] for key, one in services if "pull_policy" in one}
 
 
 def _use_own_image_names(project: compose.Project, options: LoadOptions) -> None:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from swarmpy.features.git.plan import deployment
 from swarmpy.features.git.plan.deployment import Json, image_of
 from swarmpy.features.git.port import Registries
+from swarmpy.features.stacks.plan import kept_images
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.images import canonical_name, repository_of
 from swarmpy.model.objects import Build
@@ -59,10 +60,8 @@ class Pinning:
         deployment.keep_deployed(spec, old)
         newest = (await self.registries.look_up(name, auth)).digest
         if newest and newest != _digest_of(spec):
-            self.say(
-                f"Note: service {spec['Name']} keeps its image, because {self.kept[spec['Name']]}. {name} "
-                f"now has a newer one; to take it, commit `image: {name}@{newest}`"
-            )
+            note = kept_images.note(self.kept[spec["Name"]], name, f"commit `image: {name}@{newest}`")
+            self.say(f"Note: service {spec['Name']} {note}")
 
     async def _pin(self, spec: Json, known: str, old: Json | None) -> None:
         reference = image_of(spec)

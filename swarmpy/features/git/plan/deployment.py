@@ -40,8 +40,6 @@ class Request(msgspec.Struct, frozen=True, rename="pascal"):
     binds: dict[str, stacks.Bind] = msgspec.field(default_factory=dict)
     optional: dict[str, stacks.OptionalKeys] = msgspec.field(default_factory=dict)
     variables: tuple[str, ...] = ()
-    pull_policies: dict[str, str] = msgspec.field(default_factory=dict)
-    """By service name."""
     tag_variables: dict[str, str] = msgspec.field(default_factory=dict)
     """By service name, the variable that its image's tag comes from."""
     locations: dict[str, str] = msgspec.field(default_factory=dict)

@@ -20,7 +20,7 @@ from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.api import nodes
 from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_as_release
 from swarmpy.features.stacks.plan import deploy as stacks
-from swarmpy.features.stacks.plan import ports, temporary
+from swarmpy.features.stacks.plan import kept_images, ports, temporary
 from swarmpy.features.stacks.plan.deploy.model import render_step
 from swarmpy.features.stacks.plan.settings import defaults, deployment, stored
 from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files, with_layer_databases
@@ -151,6 +151,7 @@ class StacksApi:
                 settings = deployment.with_flags(
                     state, stack.name, params.add_routes, params.remove_routes, is_admin=user is None
                 )
+            stack = kept_images.applied(state, stack)
             stack = ports.without_private(state, deployment.apply(state, stack, settings, "deploy"))
             deployment.check_routes(state, stack, params.remove_routes)
         if user is None:
@@ -193,7 +194,7 @@ class StacksApi:
                 await self._record_reading(stack.name, params)  # services created outside a release end it
         except stacks.StackError as error:
             return error_response(error, applied)
-        return steps_response(steps, release=number, optional=True)
+        return steps_response(steps, release=number, optional=True, kept_images=sorted(stack.kept_images))
 
     async def _record_reading(self, name: str, params: _DeployBody) -> None:
         if not params.read_as_compose or params.run:

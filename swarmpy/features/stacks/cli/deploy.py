@@ -220,11 +220,12 @@ def _submit(
     own = built_images.OwnBuilds(client, existing, auth)
     reused = {} if parsed.get_bool("build") else _reuse_builds(own, project, name, stack, resolve)
     unchecked = _pin_unbuilt(own, stack.services, resolve, built, reused)
+    request = _request(project, name, stack, auth, parsed) | {"Warnings": sorted(log.keys)}
+    unchecked = _followed_tags(client, name, request, unchecked)
     if unchecked and parsed.get_bool("plan"):
         warn(f"Warning: {_describe_unchecked(unchecked)}")
     elif unchecked and parsed.get_bool("atomic"):
         raise CommandError(f"{_describe_unchecked(unchecked)}\nNothing was changed.")
-    request = _request(project, name, stack, auth, parsed) | {"Warnings": sorted(log.keys)}
     if built:
         _push(own, name, stack, request, built, parsed)
     known = read_conflicts(client, [item["ID"] for item in existing if publishes_ports(item["Spec"])])
@@ -236,6 +237,19 @@ def _submit(
     if not parsed.get_bool("plan"):
         own.release_names()
     return steps, release, known, unchecked
+
+
+def _followed_tags(client: Client, name: str, request: dict[str, Any], tags: list[str]) -> list[str]:
+    """Return the tags that some service follows. One that keeps its digest anyway needs no registry."""
+    if not tags:
+        return []
+    try:
+        reply = client.call("POST", f"/swarmpy/v1/stacks/{name}/deploy", request, query={"plan": "true"})
+    except ApiError:
+        return tags  # the deployment itself reports that
+    following = (spec for spec in request["Services"] if spec["Name"] not in reply.get("kept_images", ()))
+    images = {_container_spec(spec)["Image"].partition("@")[0] for spec in following}
+    return [tag for tag in tags if tag in map(image_registry.with_default_tag, images)]
 
 
 def _wait(

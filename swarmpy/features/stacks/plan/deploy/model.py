@@ -68,6 +68,7 @@ class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """Whether the service has neither `restart` nor `deploy`, so that it may be meant to run once."""
     restart_in_place: bool = False
     """Whether the service has no `deploy.restart_policy`, which would ask for Swarm's new containers."""
+    pull_policy: Literal["", "always", "missing", "if_not_present", "never"] = ""
     restart_with: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_DEPENDENCIES)] = ()
     """The dependencies whose new tasks give it new tasks too."""
 
@@ -122,6 +123,8 @@ class Stack:
     """Where a deployer's Compose files define the objects; see `Obstacles`."""
     skipped_jobs: frozenset[str] = frozenset()
     """The services that a rollback or a clone leaves as they are. They do not run, and none waits."""
+    kept_images: frozenset[str] = frozenset()
+    """The services that keep their digest whatever their tag means now."""
     settings: StackSettings | None = None
     """The settings that `services` include, as the release leaves them."""
 
