@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from swarmpy.compose import dependencies, document, keys, precedence, schema
+from swarmpy.compose import dependencies, document, keys, precedence, schema, single_run
 from swarmpy.compose.build import set_default_context
 from swarmpy.compose.context import (
     PROJECT_NAME,
@@ -48,14 +48,14 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
     problems: Problems | None = None,
     env_syntax: EnvSyntax | None = None,
     contents: dict[str, bytes] | None = None,
-    run: str = "",
+    run: single_run.Run | None = None,
 ) -> Project:
     """Load and merge Compose files. "-" is standard input; with no files, look for a default name.
 
     Variables come from `environ`, then from `env_files` or else the `.env` beside the first file. `name` is
     the stack's name and `commit` the project's git commit, if they are known. With `problems`, a missing
     variable or file is noted there, here and in `convert`, and the caller must check for that. Loads that
-    share their `contents` read each file once. `run` is a service that is selected despite its profile.
+    share their `contents` read each file once. `run` selects a service despite its profile.
     """
     provided = {COMMIT_VARIABLE: commit, **environ} if commit else environ
     context = Context(provided, interpolate=interpolate, overlay=overlay, problems=problems or strict())
@@ -73,8 +73,7 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
     context.project_name.value = name or _project_name(parsed, context)
     model = _load_files(parsed, context, "", ())
     defined = model.get("services", {})
-    if run:
-        defined[run] = _for_run(defined, run)
+    needed = single_run.activate(defined, run) if run else []
     model["services"] = _select_services(model, profiles, environ, context)
     inactive = [service for key, service in defined.items() if key not in model["services"]]
     _warn_of_relative_devices(model, context)
@@ -94,6 +93,8 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
         context.env_files,
         context.problems,
         context.env_syntax.merges_as_compose,
+        run=run.key if run else "",
+        needed=[key for key in needed if key in model["services"]],
     )
 
 
@@ -110,20 +111,6 @@ def _project_name(files: Sequence[_File], context: Context) -> str:
     written = next((root["name"] for root in roots if "name" in root and root["name"].value), None)
     name = string(written, "name", context) if written else ""
     return re.sub(r"[^a-z0-9_-]", "", (name or os.path.basename(context.directory)).lower()).lstrip("_-")
-
-
-def _for_run(services: Section, name: str) -> Section:
-    """Return the service without its profiles. It waits for nothing, as its stack runs already."""
-    hidden = [key for key, service in services.items() if service.get("profiles")]
-    if name not in hidden:
-        advice = suggest(name, hidden, "check the name, or deploy the stack")
-        raise ComposeError("", f"the Compose file has no service {quote(name)} behind a profile; {advice}")
-    service: Section = services[name].clone()
-    del service["profiles"]
-    if entries := service.get("depends_on"):
-        listed = {key: Section(entries.at(key), **{dependencies.LISTED_KEY: True}) for key in entries}
-        service["depends_on"] = Section(entries.where, **listed)
-    return service
 
 
 def _select_services(

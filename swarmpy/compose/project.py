@@ -44,6 +44,9 @@ class Project:
     env_files: list[EnvFile] = field(default_factory=list, repr=False)
     problems: Problems = field(default_factory=strict, repr=False, compare=False)
     is_read_as_compose: bool = False
+    run: str = ""
+    needed: list[str] = field(default_factory=list)
+    """For `swarmpy run`, the key of its service, and those of the services that must start before it."""
 
     @property
     def name(self) -> str:

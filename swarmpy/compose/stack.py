@@ -36,6 +36,8 @@ class Stack:
     """By service name, the settings that the daemon applies where it can."""
     uses_name: bool = False
     """Whether the stack's name was substituted for COMPOSE_PROJECT_NAME."""
+    left_out: list[dict[str, Any]] = field(default_factory=list, repr=False)
+    """The specs of the services that `swarmpy run` does not add. They may decide where it runs."""
 
 
 def convert(project: Project, namespace: str, routed: Collection[str] = ()) -> Stack:

@@ -856,10 +856,11 @@ class RequestPoll(Command, frozen=True, kw_only=True, tag="request-poll"):
 
 
 class RequestRun(Command, frozen=True, kw_only=True, tag="request-run"):
-    """Have the leader add `service`, a key behind a profile in the commit that runs, for `swarmpy run`."""
+    """Have the leader add `service`, a key in the commit that runs, for `swarmpy run`."""
 
     stack: str
     service: str
+    no_deps: bool = False
 
 
 class RecordPoll(Command, frozen=True, kw_only=True, tag="record-poll"):

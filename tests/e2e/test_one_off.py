@@ -47,9 +47,13 @@ def check_settings_and_streams(shell: Shell) -> None:
     assert b"version=1" in rest
     assert address not in rest
     data = os.urandom(5_000_000)
-    assert shell.out("swarmpy", "run", "-i", "app", "cat", stdin=data) == data
+    assert shell.out("swarmpy", "run", "app", "cat", stdin=data) == data
+    assert shell.out("swarmpy", "run", "app", "echo", "unread", stdin=data) == b"unread\n"
+    assert shell.out("swarmpy", "run", "--interactive=false", "app", "cat", stdin=b"left") == b""
+    with shell.started("swarmpy", "run", "app", "cat", stdin=None, preexec_fn=lambda: os.close(0)) as process:
+        assert (process.wait(shell.timeout), process.stdout.read()) == (0, b"")
     assert "not found" in shell.error("swarmpy", "run", "app", "nope")
-    with shell.in_terminal("swarmpy", "run", "-it", "--entrypoint", "sh", "app") as (process, terminal):
+    with shell.in_terminal("swarmpy", "run", "--entrypoint", "sh", "app") as (process, terminal):
         shell.expect(terminal, b"30 100", typing=b"stty size\n")
         os.write(terminal, b"exit 4\n")
         assert process.wait(shell.timeout) == 4

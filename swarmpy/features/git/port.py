@@ -51,7 +51,8 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     erased: dict[str, str] = {}
     """While new variables are tried, the stored ones that they leave out."""
     run: str = ""
-    """The key of a service that is loaded despite its profile. No other image than its own is built."""
+    """The key of a service that is loaded despite its profile. Only the images that it needs are built."""
+    no_deps: bool = False
     commit: str = ""
     branch: str = ""
     parent: str = ""

@@ -55,7 +55,7 @@ class _Options(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
     no_volumes: bool = False
     hold: bool = False
     temporary: bool = False
-    """Whether the client has just prepared a service behind a profile. An earlier run's may be outdated."""
+    """Whether the client has just prepared a temporary service. An earlier run's may be outdated."""
 
 
 class OneOffsApi:

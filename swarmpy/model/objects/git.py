@@ -151,4 +151,6 @@ class Build(Object, frozen=True, kw_only=True, tag="build"):
     """The end of its output, compressed."""
     ended_at: int = 0
     run: str = ""
-    """Set if it only adds this service, which is behind a profile, for `swarmpy run`. It has no number."""
+    """Set if it only adds this service of the commit for `swarmpy run`. It has no number."""
+    no_deps: bool = False
+    """Whether that run neither adds nor awaits the service's dependencies."""

@@ -193,7 +193,7 @@ class ServiceSpec(Spec, frozen=True):
 
     @property
     def is_temporary(self) -> bool:
-        """Whether it is a service behind a profile, which exists only while `swarmpy run` needs it."""
+        """Whether it is a service of a Compose file that exists only while `swarmpy run` needs it."""
         return TEMPORARY_LABEL in self.labels and self.mode.api_name == "replicated" and not self.replicas
 
     def may_be_exclusive(self, shared: Collection[str]) -> bool:

@@ -211,7 +211,7 @@ def test_a_restored_cluster_does_not_adopt_it_as_a_replica(cluster):
 @pytest.mark.parametrize(
     "options",
     [
-        {"args": ()},
+        {"args": (), "entrypoint": ()},
         {"args": ("a\0",)},
         {"args": ("a" * 2_000_000,)},
         {"env": ("=1",)},

@@ -19,6 +19,7 @@ from swarmpy.compose.errors import NoComposeFile, quote
 from swarmpy.compose.problems import Problems
 from swarmpy.compose.readers import Section as Definition
 from swarmpy.compose.scope import IMAGE_LABEL, NAME_KEY, Scope, is_external
+from swarmpy.compose.single_run import Run
 from swarmpy.compose.variables import environment_of, lost_variables
 from swarmpy.features.git.adapter import build_arguments, lfs, placeholders, sources, starter
 from swarmpy.features.git.adapter.env_files import StoredEnvFiles
@@ -117,11 +118,13 @@ def _builds(project: compose.Project, options: LoadOptions) -> list[sections.Bui
     builds = sections.builds(project.model, options.stack)
     if not options.run:
         return builds
-    image = sections.image_name(options.run, project.model["services"][options.run], options.stack)
+    services = project.model["services"]
+    images = {
+        sections.image_name(key, services[key], options.stack) for key in (options.run, *project.needed)
+    }
     labels = (spec["Labels"] for spec in options.deployed.values())
-    if any(one.get(IMAGE_LABEL) == image and TEMPORARY_LABEL not in one for one in labels):
-        return []  # the run takes that service's version
-    return [build for build in builds if build.image == image]
+    deployed = {one.get(IMAGE_LABEL) for one in labels if TEMPORARY_LABEL not in one}
+    return [build for build in builds if build.image in images - deployed]  # the run takes deployed versions
 
 
 def _with_preview_hosts(options: LoadOptions) -> LoadOptions:
@@ -153,7 +156,7 @@ def _load_files(options: LoadOptions, env_files: StoredEnvFiles, problems: Probl
                 merges_as_compose=options.has_compose_reading,
             ),
             problems=problems,
-            run=options.run,
+            run=Run(options.run, options.no_deps) if options.run else None,
         )
     finally:
         env_files.report_missing(problems)  # a missing file may be the cause of another error

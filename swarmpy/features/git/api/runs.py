@@ -20,6 +20,7 @@ PATH = "/swarmpy/v1/stacks/{name}/runs"
 
 class _Body(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
     service: Annotated[str, msgspec.Meta(pattern=r"^[a-zA-Z0-9._-]{1,63}\Z")]
+    no_deps: bool = False
 
 
 class RunsApi:
@@ -39,10 +40,11 @@ class RunsApi:
     async def create(self, request: web.Request) -> web.Response:
         """Ask the leader to load the commit and add the service."""
         stack = request.match_info["name"]
-        service = body.convert(_Body, await body.read_required_object(request)).service
+        params = body.convert(_Body, await body.read_required_object(request))
+        command = RequestRun(stack=stack, service=params.service, no_deps=params.no_deps)
         with plain_errors():
-            result = await self._context.submit(RequestRun(stack=stack, service=service))
-        await audit(request, stack=stack, service=service)
+            result = await self._context.submit(command)
+        await audit(request, stack=stack, service=params.service)
         return render.json_response({"id": result.id}, status=201)
 
     async def inspect(self, request: web.Request) -> web.Response:

@@ -203,29 +203,33 @@ class Deployment:
         await self._release(user, request, steps)
 
     async def _add_temporary(self, holds: AsyncExitStack) -> None:
-        """Add the build's service to the stack for `swarmpy run`. That is no release."""
+        """Add the build's service to the stack for `swarmpy run`, with its missing dependencies."""
         self._mask.keep_wording(await self._site.ports.wording(self._mask.secrets))
         state = self._leader.state
         user = deployment.deployer(state, self._follow)
         name = f"{self._follow.id}_{self._build.run}"
         self._log.say(f"Adding service {name} from commit {self._build.commit[:7]}, for this run")
         options = LoadOptions.of(state, self._follow, self._settings, self._build.commit)
-        options = msgspec.structs.replace(options, run=self._build.run)
+        options = msgspec.structs.replace(options, run=self._build.run, no_deps=self._build.no_deps)
         repositories = self._site.ports.repositories
         async with repositories.check_out(self._repository, self._build.commit, options) as checkout:
             self._project = checkout.project
             self._mask.reveal((name, *self._project.names))
             request = self._request()
             await self._plan(user, request)
-            [spec] = (spec for spec in request.services if spec["Name"] == name)
-            if not temporary.with_same_image(state, self._follow.id, spec):
-                await self._pin_pulled(msgspec.structs.replace(request, services=[spec]))
+            absent = {other for other in request.needed if not temporary.is_deployed(state, other)}
+            added = [spec for spec in request.services if spec["Name"] in (name, *absent)]
+            unknown = [spec for spec in added if not temporary.with_same_image(state, self._follow.id, spec)]
+            await self._pin_pulled(msgspec.structs.replace(request, services=unknown))
             built = await self._build_images(user, checkout, holds) if self._project.sections else {}
-        if deployment.is_built(spec, built):
-            deployment.pin_built(spec, built[canonical_name(image_of(spec))])
+        for spec in added:
+            if deployment.is_built(spec, built):
+                deployment.pin_built(spec, built[canonical_name(image_of(spec))])
         await self._record_images(user, built)
         for step in await self._plan(user, request):
             await self._prepare(user, step, ())
+        for other in sorted(absent):
+            self._log.say(f"Deployed its dependency {other}, which stays until the next commit")
         await self._report("deployed")
 
     async def _record_images(self, user: User, built: dict[str, Image]) -> None:

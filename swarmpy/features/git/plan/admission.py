@@ -19,6 +19,7 @@ from swarmpy.model.kinds import SERVICE, USER
 from swarmpy.model.objects import Build, BuildState, Follow, FollowSettings, Release, User
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
 from swarmpy.plan.diagnostics import release_outcome
+from swarmpy.plan.levels import require_gate
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.releases import history
@@ -190,15 +191,20 @@ def _request_run(now: int, state: ClusterState, command: c.RequestRun) -> Admitt
     follow = _find(state, command.stack)
     if not (follow.branch and (commit := status.running_commit(state, follow))):
         raise FailedPrecondition(f"stack {follow.id} runs no commit: name its Compose file with -c")
+    if command.no_deps:
+        require_gate(state, "runs from a commit with --no-deps")
     runs = status.runs_of(state, follow.id)
-    if same := next((one for one in runs if (one.run, one.state) == (command.service, "building")), None):
+    wanted = (command.service, command.no_deps, "building")
+    if same := next((one for one in runs if (one.run, one.no_deps, one.state) == wanted), None):
         return [], c.Result(id=same.id)
     ended = (one for one in runs if one.state != "building")
     old = [one for one in ended if one.run == command.service or now > one.ended_at + RUN_RETENTION]
     if len(runs) - len(old) >= KEPT_BUILDS:
         raise FailedPrecondition(f"stack {follow.id} has {KEPT_BUILDS} other runs: try again in a minute")
     key = derive_id("run", follow.id, command.service, state.version)
-    build = Build(id=key, stack=follow.id, number=0, commit=commit, run=command.service)
+    build = Build(
+        id=key, stack=follow.id, number=0, commit=commit, run=command.service, no_deps=command.no_deps
+    )
     changes: list[Change] = [Delete("build", one.id, "build expired") for one in old]
     return [*changes, Put(build, "run requested")], c.Result(id=key)
 

@@ -44,6 +44,8 @@ class Request(msgspec.Struct, frozen=True, rename="pascal"):
     """By service name, the variable that its image's tag comes from."""
     locations: dict[str, str] = msgspec.field(default_factory=dict)
     """`KIND/NAME` to `FILE:LINE`."""
+    needed: frozenset[str] = frozenset()
+    """For `swarmpy run`, the names of the services that its own depends on."""
 
 
 def deployer(state: ClusterState, follow: Follow) -> User:
@@ -165,7 +167,7 @@ def checked_stack(
     stack = paths.resolve(state, stack, obstacles)
     if build and build.run:
         obstacles.check()
-        stack = temporary.narrowed(state, stack, f"{name}_{build.run}")
+        stack = temporary.narrowed(state, stack, f"{name}_{build.run}", request.needed)
         return access.prepare(state, user, stack, obstacles, built)
     stack = replace(stack, replaced_sources=replacements.sources_to_inspect(state, stack))
     try:

@@ -19,7 +19,7 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 from swarmpy.client.frames import split_frames
 from swarmpy.client.outage import outlast_outage
-lazy from swarmpy.features.oneoff.cli import profiles
+lazy from swarmpy.features.oneoff.cli import undeployed
 
 PATH = "/swarmpy/v1/one-offs"
 POLL_INTERVAL = 0.15
@@ -40,9 +40,10 @@ def run(parsed: ParsedArgs) -> int:
     try:
         created = client.call("POST", PATH, options)
     except ApiError as error:
-        if error.status != 404 or not profiles.prepare(client, parsed):
+        if error.status != 404:
             raise
-        created = client.call("POST", PATH, options | {"Temporary": True})
+        name = undeployed.prepare(client, parsed)
+        created = client.call("POST", PATH, options | {"Service": name, "Temporary": True})
     path = f"{PATH}/{created['id']}"
     for warning in created["warnings"]:
         warn(warning)

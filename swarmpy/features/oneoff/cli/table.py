@@ -19,7 +19,7 @@ GROUP = CommandGroup(
                 Flag(
                     "compose-file",
                     STRINGS,
-                    "The stack's Compose file, for a service behind a profile",
+                    "The stack's Compose file, for a service that is not deployed",
                     short="c",
                 ),
                 Flag(
@@ -34,6 +34,7 @@ GROUP = CommandGroup(
                 Flag("compose-env-file", LIST, "Interpolate the Compose file with this file instead of .env"),
                 Flag("hold", BOOL, "Stop the tasks on its single-writer volumes until the command ends"),
                 Flag("interactive", BOOL, "Pass stdin to the command", short="i", default="true"),
+                Flag("no-deps", BOOL, "Neither deploy nor wait for the services that it depends on"),
                 Flag("no-tty", BOOL, "Allocate no pseudo-terminal", short="T"),
                 Flag("no-volumes", BOOL, "Leave out the service's volumes"),
                 Flag("rm", BOOL, "Accepted as in Docker; the task is always removed"),
@@ -43,6 +44,7 @@ GROUP = CommandGroup(
             ),
             examples={
                 "Open a console that outlasts deployments": "swarmpy run shop_web bin/rails console",
+                "Prepare a volume before the first deployment": "swarmpy run matrix_synapse generate",
                 "Repair the data of a service that crashes": "swarmpy run --hold --entrypoint sh shop_db",
             },
         ),

@@ -13,6 +13,8 @@ from swarmpy.state.cluster_state import ClusterState
 
 LEASE = 60 * SECOND
 """How long a task outlasts its client's last renewal."""
+HELD_LEASE = 3600 * SECOND
+"""How long a temporary service may wait for its dependencies. It has no task yet that could be renewed."""
 
 
 def has_work(state: ClusterState) -> bool:
@@ -40,7 +42,8 @@ def due(
         if now >= max(task.one_off.until, elected_at + LEASE) or interruption(state, task):
             yield AdvanceOneOff(id=task.id, service=task.source_id, step="remove")
     for service in _temporary(state):
-        if now >= max(service.updated_at, elected_at) + LEASE and is_spent(state, service):
+        lease = HELD_LEASE if service.held else LEASE
+        if now >= max(service.updated_at, elected_at) + lease and is_spent(state, service):
             yield RemoveService(service=service.id)
     for holder, volume in holds(state):
         if not _needs_hold(state, state.tasks.get(holder)):

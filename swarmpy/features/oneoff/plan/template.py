@@ -13,8 +13,8 @@ from swarmpy.model.specs import compact_json
 
 def derive(service: Service, template: str, command: CreateOneOff) -> str:
     """Return the template (JSON) for `command`, given that of a replica. Raises InvalidArgument."""
-    if not (command.args or command.entrypoint) and not service.view.is_temporary:
-        raise InvalidArgument("no command: name one after the service")
+    if command.entrypoint == () and not command.args:
+        raise InvalidArgument("no command: without an entrypoint, name one after the service")
     _check(command)
     raw = json.loads(template)
     container = raw["ContainerSpec"]

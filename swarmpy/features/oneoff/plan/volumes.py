@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.labels.volumes import BORROWED_LABEL
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service, Task, TaskStatus, Volume, VolumeHold
 from swarmpy.plan.nodes.status import is_usable
@@ -69,12 +70,14 @@ def single_writer_names(state: ClusterState, service: Service, task: Task) -> li
     names = exclusive_volumes(state, service, task)
     is_alone = has_one_replica(service) or isinstance(task.slot_key, str)
     of_next_slot = task_volumes(state, replace(task, slot=task.slot + 1), task.node_id)
-    for name, volume in task_volumes(state, task, task.node_id).items():
+    mounted = task_volumes(state, task, task.node_id)
+    for name, volume in mounted.items():
         if volume.writable and stays_local(state, volume) and (is_alone or name not in of_next_slot):
             names.add(name)
     if service.view.is_temporary and not (task.one_off and task.one_off.hold):
         mounts = sharers(state.services)
         names = {name for name in names if all(other.id == service.id for other, _ in mounts.get(name, ()))}
+        names -= {name for name, volume in mounted.items() if BORROWED_LABEL in volume.labels}
     return sorted(names - service.shared_names)
 
 

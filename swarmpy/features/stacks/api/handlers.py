@@ -84,7 +84,8 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     remove_routes: tuple[str, ...] = ()
     """The values of `--route` and `--route-rm`."""
     run: str = ""
-    """The name of a service behind a profile, which alone is added, for `swarmpy run`."""
+    needed: frozenset[str] = frozenset()
+    """For `swarmpy run`, the names of its service and of that one's dependencies. No others are added."""
 
 
 class StacksApi:
@@ -145,7 +146,8 @@ class StacksApi:
         state = await self._context.unfiltered_control().read_state()
         user = restricted_user()
         if params.run:
-            stack = temporary.narrowed(state, stack, params.run)
+            local_node = self._context.local.view().node_id
+            stack = temporary.narrowed(state, stack, params.run, params.needed, local_node)
         else:
             with plain_errors():
                 settings = deployment.with_flags(
@@ -197,7 +199,7 @@ class StacksApi:
         return steps_response(steps, release=number, optional=True, kept_images=sorted(stack.kept_images))
 
     async def _record_reading(self, name: str, params: _DeployBody) -> None:
-        if not params.read_as_compose or params.run:
+        if not params.read_as_compose:
             return
         if name not in (await self._context.control().read_state()).compose_readings:
             await self._context.submit(RecordComposeReading(stack=name))

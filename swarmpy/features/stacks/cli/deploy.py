@@ -21,7 +21,6 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 from swarmpy.compose.problems import Problems
-from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import Scope
 from swarmpy.features.routes.cli import urls
 from swarmpy.features.stacks.cli import (
@@ -34,6 +33,7 @@ from swarmpy.features.stacks.cli import (
     private_files,
     releases,
     report,
+    single_run,
     variables,
 )
 from swarmpy.features.stacks.cli.handlers import (
@@ -131,36 +131,37 @@ def _deployed(steps: list[report.Step]) -> list[report.Step]:
     return [one for one in steps if one["kind"] == "service" and one["action"] in _DEPLOYED and one["id"]]
 
 
-def add_temporary(parsed: ParsedArgs, key: str) -> None:
-    """Add the service `key`, which is behind a profile, to a deployed stack for `swarmpy run`."""
-    name = parsed.args[0]
+def add_temporary(parsed: ParsedArgs, key: str) -> str:
+    """Add the service `key` to a stack for `swarmpy run`, with the dependencies that are not deployed.
+
+    Return its name in the cluster.
+    """
+    name = validate_stack_name(parsed.args[0])
     client = Client(parsed.host, timeout=DEPLOY_TIMEOUT)
     parsed.values["run"] = key
     project, stack, record, _ = _load(client, name, parsed, [])
-    full_name = Scope(project.model, name).service_name(key)
+    own, *needed = map(Scope(project.model, name).service_name, (key, *project.needed))
     existing = [item["Spec"] for item in list_stack_objects(client, name, "/services")]
     deployed = {spec["Name"]: spec for spec in existing if TEMPORARY_LABEL not in spec["Labels"]}
-    if absent := {spec["Name"] for spec in stack.services} - {full_name, *deployed}:
-        raise CommandError(
-            f"the Compose file may be another stack's, as {min(absent)} is not deployed: name the stack's "
-            "own with -c, or deploy this one first"
-        )
+    single_run.check_same_stack(project, name, deployed)
+    single_run.keep_only(project, name, stack, {own, *needed, *deployed})
     if unset := variables.missing(client, project, stack, record["variables"], parsed):
         lines = map(escape_control, unset.values())
         raise CommandError("\n".join([*lines, "Set each in the environment or in .env, if only to nothing."]))
-    [spec] = stack.services = [spec for spec in stack.services if spec["Name"] == full_name]
-    service = project.model["services"][key]
-    project.model["services"] = Section(service.where, **{key: service})
-    images = {other["Labels"].get(IMAGE_LABEL) for other in deployed.values()}
-    if spec["Labels"][IMAGE_LABEL] in images:  # the daemon takes that service's version
-        service.pop("build", None)
+    absent = sorted(set(needed) - deployed.keys())
+    single_run.keep_only(project, name, stack, {own, *absent})
+    if not single_run.skip_deployed_images(project, name, stack, deployed):
         parsed.values["resolve-image"] = "never"
-    parsed.values["build"] = "build" in service
-    echo(f"Adding service {full_name} from {service.where}, for this run")
+    parsed.values["build"] = any("build" in service for service in project.model["services"].values())
+    where = project.model["services"][key].where
+    echo(f"Adding service {own} to {'' if deployed else 'the new '}stack {name} from {where}, for this run")
     with WarningLog(record["warnings"]) as log:
         for warning in stack.warnings:
             log.add(warning)
         _submit(client, project, stack, parsed, log, record)
+    for other in absent:
+        echo(f"Deployed its dependency {other}, which stays, without ports or routes until 'stack deploy'")
+    return own
 
 
 def _describe_unchecked(images: list[str]) -> str:
@@ -372,7 +373,7 @@ def _request(
         "RegistryAuth": auth,
         **_route_fields(parsed),
         "PruneFiles": parsed.get_bool("prune"),
-        "Run": stack.services[0]["Name"] if parsed.get_str("run") else "",
+        "Run": Scope(project.model, name).service_name(project.run) if project.run else "",
         "Recreate": parsed.get_bool("recreate"),
         "Atomic": parsed.get_bool("atomic"),
         "Message": parsed.get_str("message"),

@@ -11,6 +11,7 @@ from swarmpy.client.api import Client
 from swarmpy.compose.context import EnvSyntax
 from swarmpy.compose.problems import Problems
 from swarmpy.compose.scope import Scope
+from swarmpy.compose.single_run import Run
 from swarmpy.compose.variables import environment_of
 from swarmpy.features.stacks.cli import git
 from swarmpy.features.stacks.cli.handlers import list_stack_objects
@@ -20,7 +21,7 @@ class Files:
     """The files that a command's flags name, for the stack `name` if it has one. `run` goes to the loader."""
 
     def __init__(self, parsed: ParsedArgs, name: str = "", run: str = "") -> None:
-        self._run = run
+        self._run = Run(run, parsed.get_bool("no-deps")) if run else None
         self._parsed = parsed
         self._name = name
         self._paths = parsed.get_list("compose-file")

@@ -17,7 +17,7 @@ def describe_stack(
         "Networks": stack.networks,
         "Secrets": stack.secrets,
         "Configs": stack.configs,
-        "Services": stack.services,
+        "Services": [*stack.services, *stack.left_out],
         "Declared": [
             f"{kind}/{scope.name(key, definition)}"
             for kind in ("network", "secret", "config")
@@ -25,6 +25,7 @@ def describe_stack(
             if kind != "network" or is_external(definition)
         ],
         "Binds": sources or binds.describe(project),
+        "Needed": [scope.service_name(key) for key in project.needed],
         "Locations": stack.locations,
         "Optional": stack.optional,
         "Variables": names_in_effect(project),

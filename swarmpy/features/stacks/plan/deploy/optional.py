@@ -15,6 +15,7 @@ from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, StackError
 from swarmpy.model import platforms
 from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.kinds import SERVICE
 from swarmpy.model.labels import ROUTES_LABEL, dependencies
 from swarmpy.model.labels.volumes import FROM_LABEL, parse_lenders
 from swarmpy.model.objects import Service
@@ -249,6 +250,8 @@ def _borrowing(
     for entry in keys.volumes_from:
         lender = entry.removesuffix(":ro")
         text = next((text for text, _ in draft.stack.services if service_view(text).name == lender), "")
+        if not text and draft.stack.is_partial and (deployed := draft.find_owned(SERVICE, lender)):
+            text = deployed.spec
         title = f"sharing the anonymous and image volumes of {lender}"
         obstacle = ""
         if not text:

@@ -1,4 +1,4 @@
-"""`swarmpy run` adds a service behind a profile from the stack's Compose file."""
+"""`swarmpy run` adds a service that is not deployed from the stack's Compose file."""
 
 import asyncio
 
@@ -6,7 +6,8 @@ import pytest
 
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
-from swarmpy.features.oneoff.cli import profiles
+from swarmpy.features.oneoff.cli import undeployed
+from swarmpy.features.stacks.plan import reading
 from swarmpy.model.labels import ISOLATED_LABEL
 from swarmpy.model.objects import Clone
 from swarmpy.state.changes import Put
@@ -34,11 +35,12 @@ async def prepare(rig, deploy, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("SEED_PASSWORD", "correct horse")
 
-    async def prepare(name="shop_seed", text=FILE):
+    async def prepare(name="shop_seed", text=FILE, **flags):
         (tmp_path / "compose.yaml").write_text(text)
         parsed = ParsedArgs("swarmpy run", f"unix://{rig.socket}")
         parsed.args = [name]
-        return await asyncio.to_thread(profiles.prepare, Client(parsed.host), parsed)
+        parsed.values = flags
+        return await asyncio.to_thread(undeployed.prepare, Client(parsed.host), parsed)
 
     return prepare
 
@@ -69,7 +71,6 @@ async def test_what_an_earlier_run_has_left_is_not_run(rig, prepare):
     [
         (FILE.replace("  web:", "  blog:"), "may be another stack's"),
         (FILE.replace("SEED_PASSWORD", "UNSET_PASSWORD"), "UNSET_PASSWORD is not set"),
-        (FILE.replace("    profiles", "    volumes_from: [web]\n    profiles"), "cannot have `volumes_from`"),
     ],
 )
 async def test_a_refusal_adds_nothing(rig, prepare, text, error):
@@ -86,5 +87,36 @@ async def test_in_a_clone_it_is_isolated_too(rig, prepare):
     )
 
 
-async def test_a_name_of_no_stack_is_left_to_the_usual_error(prepare):
-    assert not await prepare("blog_seed")
+@pytest.mark.parametrize(
+    ("name", "error"),
+    [
+        ("seed", "name it STACK_seed"),
+        ("nginx", "see 'swarmpy service ls'"),
+        ("shop_sead", 'did you mean "seed"'),
+        ("my_blog_db_seed", "stacks my_blog and my_blog_db"),
+    ],
+)
+async def test_a_name_must_fit_one_stack_and_key(prepare, name, error):
+    with pytest.raises(CommandError, match=error):
+        await prepare(name, FILE.replace("  web:", "  db_seed: {image: x}\n  web:"))
+
+
+FIRST = """
+services:
+  app: {image: "app:1", env_file: app.env, volumes: ["data:/data"], depends_on: [db], ports: ["8080:80"]}
+  db: {image: "db:1", env_file: app.env}
+  admin: {image: "admin:1", environment: {PASSWORD: "${UNSET_PASSWORD}"}}
+volumes: {data: {}}
+"""
+
+
+@pytest.mark.parametrize(("no_deps", "others"), [(False, {"my_blog_db"}), (True, set())])
+async def test_a_new_stack_gets_only_what_the_run_needs_and_composes_reading(
+    rig, prepare, tmp_path, no_deps, others
+):
+    (tmp_path / "app.env").write_text('NAME="quoted"')
+    assert await prepare("my_blog_app", FIRST, **{"no-deps": no_deps}) == "my_blog_app"
+    state = rig.control.current
+    assert {one.name for one in state.services} == {"shop_web", "my_blog_app", *others}
+    assert state.service_named("my_blog_app").view.task_template.container.env == ("NAME=quoted",)
+    assert reading.of_stack(state, "my_blog") == "compose"

@@ -1,4 +1,4 @@
-"""A run of a service behind a profile, from the commit of a followed stack."""
+"""A run of a service that is not deployed, from the commit of a followed stack."""
 
 import pytest
 
@@ -7,6 +7,7 @@ from swarmpy.features.oneoff.plan import cleanup
 from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.releases import history
+from swarmpy.plan.volumes.mounts import task_volumes
 from tests.features.git.commits import commits
 
 __all__ = ["commits"]
@@ -34,8 +35,8 @@ def shop(commits):
     return commits
 
 
-def add(shop, key, expected="succeeded"):
-    shop.submit(c.RequestRun(stack="s", service=key))
+def add(shop, key, expected="succeeded", **options):
+    shop.submit(c.RequestRun(stack="s", service=key, **options))
     [build] = (one for one in status.runs_of(shop.state, "s") if one.run == key)
     shop.carry_out(build)
     build = shop.state.builds[build.id]
@@ -114,6 +115,49 @@ def test_it_needs_the_stacks_grants(shop):
     add(shop, "probe")
 
 
-@pytest.mark.parametrize(("key", "advice"), [("sead", 'did you mean "seed"'), ("web", "behind a profile")])
-def test_only_a_service_behind_a_profile_is_added(shop, key, advice):
+@pytest.mark.parametrize(("key", "advice"), [("sead", 'did you mean "seed"'), ("web", "has been deployed")])
+def test_only_a_service_that_is_missing_is_added(shop, key, advice):
     assert advice in add(shop, key, "failed")
+
+
+WITH_DEPENDENCIES = """
+services:
+  web: {image: "app:1"}
+  seed: {image: "app:1", profiles: [tools], depends_on: {mail: {condition: service_healthy}}}
+  mail: {image: "mail:1", profiles: [tools], ports: ["8025:8025"], depends_on: [queue]}
+  queue: {image: "queue:1", profiles: [tools]}
+  other: {image: "other:1", profiles: [tools]}
+"""
+
+
+def test_it_is_held_until_its_missing_dependencies_are_ready(commits):
+    commits.push(WITH_DEPENDENCIES)
+    add(commits, "seed")
+    assert {one.name for one in commits.state.services} == {"s_web", "s_seed", "s_mail", "s_queue"}
+    seed = commits.state.service_named("s_seed")
+    assert (seed.awaits_start, commits.state.service_named("s_mail").ports) == (True, ())
+    assert list(cleanup.due(commits.now + cleanup.LEASE, commits.state, 0)) == []
+    assert list(cleanup.due(commits.now + cleanup.HELD_LEASE, commits.state, 0))
+    commits.settle()
+    assert not commits.state.service_named("s_seed").held
+
+
+def test_no_deps(commits):
+    commits.push(WITH_DEPENDENCIES)
+    add(commits, "seed", no_deps=True)
+    assert {one.name: one.held for one in commits.state.services} == {"s_web": None, "s_seed": None}
+
+
+def test_it_shares_the_volumes_of_a_deployed_service(commits):
+    commits.push("""
+services:
+  db: {image: "db:1", volumes: ["data:/data", /scratch]}
+  backup: {image: "backup:1", profiles: [tools], volumes_from: [db]}
+volumes: {data: {}}
+""")
+    [writer] = commits.running(commits.state.service_named("s_db").id)
+    add(commits, "backup")
+    commits.submit(c.CreateOneOff(id=ID, service="s_backup"))
+    task = commits.state.tasks[ID]
+    ours, theirs = (task_volumes(commits.state, one, one.node_id).keys() for one in (task, writer))
+    assert (task.node_id, ours, len(ours)) == (writer.node_id, theirs, 2)
