@@ -35,7 +35,7 @@ class DatabaseSearch:
 
             async def add(task: str) -> None:
                 if container := container_of(task):
-                    found[task] = await self.find(task, container.id)
+                    found[task] = await self.find(container.first_task_id, container.id)
 
             with suppress(TimeoutError):  # one slow container must not hide what the others have
                 async with asyncio.timeout(REPLY_TIMEOUT), TaskGroup() as group:
@@ -46,7 +46,10 @@ class DatabaseSearch:
         return [answer(DATABASES, search)]
 
     async def find(self, task_id: str, container_id: str) -> tuple[str, ...]:
-        """Return the databases' paths. They serve only for a warning, so a failure is just logged."""
+        """Return the databases' paths. They serve only for a warning, so a failure is just logged.
+
+        `task_id` is that of the task for which the container was created.
+        """
         try:
             async with asyncio.timeout(SEARCH_TIMEOUT):
                 sources = await self._access.stopped_bind_sources(container_id)

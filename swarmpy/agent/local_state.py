@@ -14,7 +14,6 @@ from swarmpy.agent.observed import Sandbox, running_task
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import RunningTask
 from swarmpy.model.objects import TaskStatus
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.model import LocalTask
 from swarmpy.ports import ObservedContainer
 
@@ -88,8 +87,8 @@ class LocalState:
             for container in containers
             if container.state == "running"
             and container.health in ("", "healthy")
-            and TASK_LABEL in container.labels
-            and container.labels[TASK_LABEL] not in self.tasks
+            and container.task_id
+            and container.task_id not in self.tasks
         ]
         return without_record + [
             RunningTask(task=replace(local.assigned, auth=""), status=local.status)

@@ -5,6 +5,7 @@ The tasks' lines are merged by timestamp. When following, a `live` message marks
 
 import asyncio
 import logging
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import replace
 
@@ -12,6 +13,7 @@ from swarmpy.agent.tasks.worker import Worker
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.messages import LogsSubscribe
 from swarmpy.model.syntax.timestamps import parse_timestamp
+from swarmpy.plan.agent.tasks.in_place import Run
 from swarmpy.plan.agent.tasks.model import Container
 from swarmpy.ports import (
     Body,
@@ -135,8 +137,8 @@ class LogSender:
         try:
             if query.follow:
                 await self._follow(source, task, query)
-            elif container := self._worker.container_of(task):
-                async for frame in self._engine.logs(container.id, query):
+            elif found := self._worker.run_of(task):
+                async for frame in self._frames(*found, query):
                     await _put(source, task, frame)
             else:
                 await self._engine.version()  # report an outage, during which no container is known
@@ -152,10 +154,10 @@ class LogSender:
         last = ""
         if not backlog_end:
             source.release()
-        container = await self._wait_for_container(task)
-        while container is not None:
+        found = await self._wait_for_run(task)
+        while found is not None:
             with suppress(EngineUnavailableError):
-                async for frame in self._engine.logs(container.id, query):
+                async for frame in self._frames(*found, query):
                     await _put(source, task, frame)
                     last = sort_key(frame.time) or last  # the Engine's own messages have no timestamp
                     if backlog_end and last >= backlog_end and frame.data.endswith(b"\n"):
@@ -164,7 +166,25 @@ class LogSender:
             source.release()
             if last:
                 query = replace(query, tail=-1, since=parse_timestamp(last) + 1)
-            container = await self._surviving_container(task)
+            found = await self._surviving_run(task)
+
+    async def _frames(self, container: Container, run: Run, query: LogQuery) -> AsyncIterator[LogFrame]:
+        """Yield one task's part of a container's log."""
+        query = replace(query, since=max(query.since, run.since))
+        surplus = 0
+        if run.until:
+            if query.tail == 0 or query.since >= run.until:
+                return
+            tail = query.tail
+            query = replace(query, follow=False, tail=-1, until=run.until)
+            if tail > 0:  # the Engine would count the lines of later tasks
+                surplus = -tail
+                async for _ in self._engine.logs(container.id, query):
+                    surplus += 1
+        async for frame in self._engine.logs(container.id, query):
+            surplus -= 1
+            if surplus < 0:
+                yield frame
 
     async def _backlog_end(self, task: str, query: LogQuery) -> str:
         """Return the sort key of the task's last existing line, or "" if `query` selects none.
@@ -172,30 +192,34 @@ class LogSender:
         A followed stream does not mark that point. Reading the existing lines separately and then following
         from the last one would make the Engine scan the whole log.
         """
-        container = self._worker.container_of(task)
+        found = self._worker.run_of(task)
         end = ""
-        if container is not None and query.tail != 0:
+        if found is not None and query.tail != 0:
             last_line = LogQuery(tail=1, since=query.since, timestamps=True)
             with suppress(EngineError):  # reported when the log itself is read
-                async for frame in self._engine.logs(container.id, last_line):
+                async for frame in self._frames(*found, last_line):
                     end = sort_key(frame.time)
         return end
 
-    async def _surviving_container(self, task: str) -> Container | None:
-        """Return the task's container if it is still running: an Engine restart ends all log streams."""
+    async def _surviving_run(self, task: str) -> tuple[Container, Run] | None:
+        """Return the task's run if it goes on: an Engine restart ends all log streams."""
         await asyncio.sleep(RETRY_INTERVAL)
-        container = await self._wait_for_container(task)
-        return container if container is not None and container.state in ("running", "paused") else None
+        found = await self._wait_for_run(task)
+        if found is None or found[0].task_id != task:
+            return None
+        return found if found[0].state in ("running", "paused") else None
 
-    async def _wait_for_container(self, task: str) -> Container | None:
-        """Wait until the task's container has started and return it, or None if it never will."""
+    async def _wait_for_run(self, task: str) -> tuple[Container, Run] | None:
+        """Wait until the task's container has started and return its run, or None if it never will."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + TASK_WAIT_TIMEOUT
         while True:
-            container = self._worker.container_of(task)
             local = self._worker.tasks.get(task)
-            if container is not None and container.state != "created":
-                return container
+            if found := self._worker.run_of(task):
+                container, _ = found
+                is_next = container.task_id == task and self._worker.awaits_restart(container)
+                if container.state != "created" and not is_next:
+                    return found
             if local is None and loop.time() > deadline:
                 return None
             if local is not None and local.status.state in TERMINAL:

@@ -8,7 +8,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask, RunningTask
 from swarmpy.model.objects import Attachment, TaskStatus
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
-from swarmpy.plan.agent.tasks.container import NODE_LABEL, TASK_LABEL
+from swarmpy.plan.agent.tasks.container import NODE_LABEL, TASK_NAME_LABEL
 from swarmpy.plan.agent.tasks.model import Container, Create
 from swarmpy.ports import ObservedContainer
 
@@ -26,6 +26,7 @@ def to_container(container: ObservedContainer) -> Container:
     """Return the planner's view of an observed container."""
     return Container(
         id=container.id,
+        name=container.name,
         state=container.state,
         labels=container.labels,
         hostname=container.hostname,
@@ -37,6 +38,7 @@ def to_container(container: ObservedContainer) -> Container:
         health_log=container.health_log if container.health == "unhealthy" else "",
         health_grace=container.health_grace,
         started_at=container.started_at,
+        finished_at=container.finished_at,
         ports=container.ports,
         image_volumes=container.image_volumes,
         anonymous_volumes=container.anonymous_volumes,
@@ -63,7 +65,7 @@ def created_container(container_id: str, action: Create) -> Container:
 
 def running_sandboxes(
     containers: Iterable[ObservedContainer],
-    key: Callable[[ObservedContainer], str] = lambda item: item.labels.get(TASK_LABEL, ""),
+    key: Callable[[ObservedContainer], str] = lambda item: item.task_id,
 ) -> dict[str, Sandbox]:
     """Return the sandboxes of running containers, by task ID unless `key` is given."""
     return {
@@ -80,7 +82,7 @@ def running_sandboxes(
 def running_task(container: ObservedContainer) -> RunningTask:
     """Return what a container tells about its task: all but the template and the endpoint spec."""
     labels = container.labels
-    slot = labels.get("com.docker.swarm.task.name", "").rpartition(".")[0].rpartition(".")[2]
+    slot = labels.get(TASK_NAME_LABEL, "").rpartition(".")[0].rpartition(".")[2]
     networks = tuple(
         Attachment(
             network_id=options[OPTION_PREFIX + "network"],
@@ -90,7 +92,7 @@ def running_task(container: ObservedContainer) -> RunningTask:
         if OPTION_PREFIX + "network" in options
     )
     task = AssignedTask(
-        id=labels[TASK_LABEL],
+        id=container.task_id,
         service_id=labels.get("com.docker.swarm.service.id", ""),
         service_name=labels.get("com.docker.swarm.service.name", ""),
         node_id=labels.get(NODE_LABEL, ""),

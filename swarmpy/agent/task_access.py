@@ -106,7 +106,7 @@ class TaskStreams:
 
     async def _check(self, target: ts.Target) -> None:
         container = await self._engine.inspect(target.container)
-        if not container.labels.items() >= (self._own_labels | {TASK_LABEL: target.task}).items():
+        if container.task_id != target.task or not container.labels.items() >= self._own_labels.items():
             raise PermissionDenied(f"container {target.container[:12]} does not belong to task {target.task}")
         if target.exec_id and await self._access.container_of_exec(target.exec_id) != container.id:
             raise PermissionDenied(f"the exec instance does not belong to task {target.task}")
@@ -138,8 +138,9 @@ class TaskStreams:
             target = params.target
             is_copy = params.operation.startswith("archive.")
             if is_copy and (sources := await self._access.stopped_bind_sources(target.container)):
+                first_task_id = (await self._engine.inspect(target.container)).labels[TASK_LABEL]
                 try:
-                    stack.enter_context(self._mounts.placeholders(target.task, sources))
+                    stack.enter_context(self._mounts.placeholders(first_task_id, sources))
                 except OSError as error:
                     raise FailedPrecondition(f"cannot set up the stopped task's mounts: {error}") from None
             yield

@@ -17,7 +17,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network.floating import FloatingAssignments, FloatingReport
 from swarmpy.model.network.tables import TableDelta
 from swarmpy.model.network.tunnels import TunnelConfig, TunnelReport
-from swarmpy.model.objects import Attachment, HistoryPurge, NodeDescription, Resource, TaskStatus
+from swarmpy.model.objects import Attachment, HistoryPurge, NodeDescription, Resource, Reuse, TaskStatus
 from swarmpy.model.specs import LogDriver
 from swarmpy.model.streams.volumes import MarkParams
 
@@ -92,6 +92,10 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether its start gets more time while it works; see `plan.agent.tasks.migration`."""
     hooks_must_pass: bool = False
     """Whether a failed `post_start` hook fails it. Otherwise it runs with a warning."""
+    predecessors: tuple[str, ...] = ()
+    """The IDs of the node's tasks whose container it takes over if it can, newest first."""
+    reuse: Reuse | None = None
+    """That of the stored status, for an agent that lost its local state."""
 
     @property
     def name(self) -> str:

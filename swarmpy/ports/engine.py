@@ -9,6 +9,7 @@ import msgspec
 from swarmpy.model.labels.lifecycle_hooks import Hook
 from swarmpy.model.specs import LogDriver
 from swarmpy.model.streams.usage import Counters
+from swarmpy.plan.agent.tasks.container import task_of
 from swarmpy.ports.system import Instant
 
 
@@ -87,6 +88,11 @@ class ObservedContainer:
     log_driver: LogDriver = field(default_factory=LogDriver)
     """The container's log settings, including the Engine's defaults."""
 
+    @property
+    def task_id(self) -> str:
+        """The ID of the task that has the container, or ""."""
+        return task_of(self.name, self.labels)
+
 
 @dataclass(frozen=True, slots=True)
 class ContainerPorts:
@@ -102,12 +108,17 @@ class ContainerPorts:
 class EngineEvent:
     """A container event, such as create, start, kill, die, health_status, destroy or oom.
 
-    `labels` contains the container's labels and possibly other attributes.
+    `labels` contains the container's labels, its `name`, and possibly other attributes.
     """
 
     action: str
     container_id: str
     labels: Mapping[str, str]
+
+    @property
+    def task_id(self) -> str:
+        """The ID of the task that has the container, or ""."""
+        return task_of(self.labels.get("name", ""), self.labels)
 
 
 class LogFrame(msgspec.Struct, frozen=True, gc=False):
@@ -128,6 +139,8 @@ class LogQuery:
     tail: int = -1
     since: Instant = 0
     timestamps: bool = False
+    until: Instant = 0
+    """If set, the lines from this time on are left out, but only after `tail` has counted them."""
 
 
 class Engine(Protocol):
@@ -200,7 +213,7 @@ class Engine(Protocol):
     async def connect(
         self, container_id: str, network: str, options: Mapping[str, str], aliases: tuple[str, ...] = ()
     ) -> None:
-        """Connect a container that has not started to an additional network, with driver `options`."""
+        """Connect a container that does not run to an additional network, with driver `options`."""
 
     async def disconnect(self, container_id: str, network: str) -> None:
         """Force-disconnect a container, running or not. A missing or unconnected container is ignored."""
@@ -210,6 +223,9 @@ class Engine(Protocol):
 
         One that the Engine cannot inspect is returned as last seen, or else without options and namespace.
         """
+
+    async def rename(self, container_id: str, name: str) -> None:
+        """Give a container another name. Raises EngineError if it is missing, or the name is taken."""
 
     async def start(self, container_id: str) -> None:
         """Start a container unless it is already running.

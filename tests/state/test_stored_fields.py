@@ -28,6 +28,7 @@ from swarmpy.model.objects import (
     PortStatus,
     ReplicaSupport,
     Resource,
+    Reuse,
     StandbyImage,
     TaskStatus,
 )
@@ -45,6 +46,7 @@ NODE_REPORTED = {
     StandbyImage,
     TaskStatus,
     PortStatus,
+    Reuse,
     Resource,
     HostUsage,
     HostPort,

@@ -248,7 +248,7 @@ class DockerEngine:
     async def connect(
         self, container_id: str, network: str, options: Mapping[str, str], aliases: tuple[str, ...] = ()
     ) -> None:
-        """Connect a container that has not started yet to an additional network."""
+        """Connect a container that does not run to an additional network."""
         endpoint = {"DriverOpts": dict(options), "Aliases": list(aliases) or None}
         config = {"Container": container_id, "EndpointConfig": endpoint}
         try:
@@ -272,6 +272,13 @@ class DockerEngine:
         return await self._checked(nets.connected_containers(self.client, self._standalone_cache, without))
 
     # ------------------------------------------------------------ container lifecycle
+
+    async def rename(self, container_id: str, name: str) -> None:
+        """Give a container another name."""
+        try:
+            await self.client.request("POST", f"/containers/{container_id}/rename", query={"name": name})
+        finally:
+            self._task_cache.invalidate(container_id)
 
     async def start(self, container_id: str) -> None:
         """Start a container, unless it is already running."""
@@ -350,6 +357,9 @@ class DockerEngine:
         }
         if query.since:
             params["since"] = f"{query.since // 10**9}.{query.since % 10**9:09d}"
+        if query.until:
+            seconds, nanoseconds = divmod(query.until - 1, 10**9)  # the Engine includes this time
+            params["until"] = f"{seconds}.{nanoseconds:09d}"
 
         async def has_terminal() -> bool:
             return bool(

@@ -132,7 +132,7 @@ class InspectCache:
             return _merge_inspected(current, last)
         if last.state != current.state:
             return replace(current, started_at=last.started_at)
-        return replace(last, health=current.health)
+        return replace(last, name=current.name, health=current.health)
 
     def invalidate(self, container_id: str) -> None:
         """Mark a container's cached state as stale."""
@@ -168,5 +168,6 @@ def _merge_inspected(current: ObservedContainer, last: ObservedContainer) -> Obs
 
 
 def _signature(listed: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the state shown in a listing, such as ("exited", "(137)") or ("running", "(healthy)")."""
-    return (str(listed.get("State", "")), *re.findall(r"\([^)]*\)", str(listed.get("Status", ""))))
+    """Return the state shown in a listing, such as ("exited", "(137)"), and the container's names."""
+    details = re.findall(r"\([^)]*\)", str(listed.get("Status", "")))
+    return (str(listed.get("State", "")), *details, *(listed.get("Names") or ()))

@@ -17,13 +17,14 @@ from swarmpy.agent.tasks.image_supply import ImageSupply
 from swarmpy.agent.tasks.lifecycle_hooks import run_pre_stop
 from swarmpy.model.streams.volumes import LocalVolume, MarkParams
 from swarmpy.plan.agent.tasks import publishing
-from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL, ContainerError
-from swarmpy.plan.agent.tasks.model import Create, Pull, Remove, Start, Stop
+from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, ContainerError
+from swarmpy.plan.agent.tasks.model import Create, Pull, Remove, Start, Stop, TakeOver
 from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources, with_mounts
 from swarmpy.plan.volumes.definitions import is_recreated
 from swarmpy.ports import (
     Engine,
     EngineError,
+    EngineUnavailableError,
     NameConflictError,
     Sockets,
     TaskMounts,
@@ -99,7 +100,7 @@ class TaskExecutor:
         self.stalled_creates: set[str] = set()
         """IDs of tasks whose create is slow. It can hang indefinitely if a volume's server is down."""
 
-    async def execute(self, action: Pull | Create | Start | Stop | Remove) -> str:
+    async def execute(self, action: Pull | Create | TakeOver | Start | Stop | Remove) -> str:
         """Execute `action` and return the ID of the container that it creates, the name of the image that it
         pulls, or "".
 
@@ -115,16 +116,11 @@ class TaskExecutor:
                         async with asyncio.timeout(CREATE_YIELD_TIMEOUT), self._starts.acquire():
                             pass  # no earlier start is still queued
                     return await self._create(action)
+            case TakeOver():
+                await self._take_over(action)
             case Start():
-                await self._refuse_second_start(action.container_id)
-                await self._mark_volumes(action.marks)
-                await self._update_image_files(action)
-                async with self._starts.acquire():
-                    if action.mounts is not None:
-                        await self._complete_mounts(action, action.mounts)
-                    for hook in self._hooks:
-                        hook.check_start(action)
-                    await self._engine.start(action.container_id)
+                if await self._needs_start(action):
+                    await self._start(action)
             case Stop():
                 if action.hooks:
                     await run_pre_stop(self._engine, action)
@@ -132,6 +128,44 @@ class TaskExecutor:
             case Remove():
                 await self._remove(action)
         return ""
+
+    async def _take_over(self, action: TakeOver) -> None:
+        """The name comes last, so a container that has it has the connections too."""
+        container = await self._engine.inspect(action.container_id)
+        if container.state != "exited":
+            raise EngineError(f"the container is {container.state}")
+        if action.hostname and self.hostnames:
+            wanted = await self.hostnames.find(action.hostname)
+            if wanted != container.hostname:
+                raise EngineError(f"its data was replaced with that of the hostname {wanted}")
+        if self._volumes is not None:
+            await _create_log_folders(self._volumes, action.log_folders)
+        for connection in action.connections:
+            await self._networks.ensure(connection)
+        if action.connections:  # otherwise it is on one of the Engine's own networks
+            for network, _ in container.networks:
+                await self._engine.disconnect(container.id, network)
+        for connection in action.connections:
+            await self._engine.connect(
+                container.id, connection.network, connection.options, connection.aliases
+            )
+        if container.name != action.name:  # the reply to an earlier request may have been lost
+            await self._engine.rename(container.id, action.name)
+
+    async def _start(self, action: Start) -> None:
+        await self._mark_volumes(action.marks)
+        await self._update_image_files(action)
+        async with self._starts.acquire():
+            if action.mounts is not None:
+                await self._complete_mounts(action, action.mounts)
+            for hook in self._hooks:
+                hook.check_start(action)
+            try:
+                await self._engine.start(action.container_id)
+            except EngineError as error:
+                if action.reuse is None or isinstance(error, EngineUnavailableError):
+                    raise
+                raise EngineError(str(error), conflict=True) from None  # a new container may start
 
     async def _update_image_files(self, action: Start) -> None:
         """Bring the volumes up to date. If that fails, so does the task: it would run old code."""
@@ -148,14 +182,21 @@ class TaskExecutor:
         except VolumeError as error:
             raise EngineError(str(error)) from None
 
-    async def _refuse_second_start(self, container_id: str) -> None:
-        """Raise a conflict, which has the container recreated, if a start of it has failed unnoticed: its
-        reply was lost, or went to an earlier daemon. Engine 29 would run it without its networks.
+    async def _needs_start(self, action: Start) -> bool:
+        """Return False if a container that was taken over has run since the listing.
+
+        Raises a conflict, which has the container recreated, if a start of it has failed unnoticed: its reply
+        was lost, or went to an earlier daemon. Engine 29 would run it without its networks.
         """
-        if container_id in self._untried:
-            self._untried.remove(container_id)
-        elif error := (await self._engine.inspect(container_id)).error:
-            raise EngineError(error, conflict=True)
+        if action.container_id in self._untried:
+            self._untried.remove(action.container_id)
+            return True
+        container = await self._engine.inspect(action.container_id)
+        if container.error:
+            raise EngineError(container.error, conflict=True)
+        if action.reuse is None:
+            return True
+        return container.state == "exited" and container.finished_at == action.reuse.finished_at
 
     async def _remove(self, action: Remove) -> None:
         self._untried.discard(action.container_id)
@@ -240,7 +281,7 @@ class TaskExecutor:
         if mounts.bundles:
             declared = (await self._engine.inspect(action.container_id)).image_volumes
             mounts = replace(mounts, mount_points=(*mounts.mount_points, *((path, "") for path in declared)))
-        sources = await self._prepare_mounts(action.key, mounts)
+        sources = await self._prepare_mounts(action.first_task_id or action.key, mounts)
         if self._volumes is None:
             return
         try:
@@ -260,8 +301,8 @@ class TaskExecutor:
         """
         expected: Any = action.config["Labels"]
         try:
-            labels = (await self._engine.inspect(action.name)).labels
-            return all(labels.get(item) == expected[item] for item in (CLUSTER_LABEL, TASK_LABEL))
+            found = await self._engine.inspect(action.name)
+            return found.task_id == action.key and found.labels.get(CLUSTER_LABEL) == expected[CLUSTER_LABEL]
         except EngineError:
             return True  # still being created, or unknown: retry after the next poll
 
@@ -283,8 +324,12 @@ async def _prepare_storage(volumes: Volumes, action: Create) -> None:
         for volume in await volumes.find(wanted.name):
             if is_recreated(volume, wanted):
                 await _remove_outdated(volumes, volume)
+    await _create_log_folders(volumes, action.log_folders)
+
+
+async def _create_log_folders(volumes: Volumes, paths: tuple[str, ...]) -> None:
     try:
-        for path in action.log_folders:
+        for path in paths:
             await volumes.create_log_folder(path)
     except VolumeError as error:
         raise EngineError(str(error)) from None

@@ -36,9 +36,16 @@ class ExitTracker:
     """Tracks the containers that this process has created or seen running."""
 
     def __init__(
-        self, sockets: Sockets, refresh: Callable[[], None], start_age: Callable[[str], float]
+        self,
+        sockets: Sockets,
+        refresh: Callable[[], None],
+        start_age: Callable[[str], float],
+        awaits_restart: Callable[[Container], bool] = lambda _container: False,
     ) -> None:
-        """`refresh` requests a listing. `start_age` returns the seconds since a task's start began, or 0."""
+        """`refresh` requests a listing. `start_age` returns the seconds since a task's start began, or 0.
+        `awaits_restart` tells the exited containers that a task has taken over and not yet started.
+        """
+        self._awaits_restart = awaits_restart
         self._sockets = sockets
         self._refresh = refresh
         self._start_age = start_age
@@ -78,12 +85,12 @@ class ExitTracker:
         )
 
     def record_created(self, container_id: str) -> None:
-        """Record that this process created the container."""
+        """Record that this process created the container, or took it over."""
         self._created[container_id] = asyncio.get_running_loop().time()
 
     def _mark_starting(self, one: Container) -> Container:
         """Return the container with `maybe_starting` set while another process may be starting it."""
-        if one.state != "created" or one.id in self._created:
+        if one.id in self._created or not (one.state == "created" or self._awaits_restart(one)):
             self._start_not_before.pop(one.id, None)
             return one
         loop = asyncio.get_running_loop()

@@ -44,10 +44,10 @@ from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import Assignments, ManagerPeer, Payload, Payloads
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
-from swarmpy.plan.agent.tasks import migration
+from swarmpy.plan.agent.tasks import in_place, migration
 from swarmpy.plan.agent.tasks import reconcile as p
 from swarmpy.plan.agent.tasks.answers import AwaitAnswer
-from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL
+from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL
 from swarmpy.plan.agent.tasks.listeners import AwaitListeners
 from swarmpy.plan.agent.tasks.model import (
     Action,
@@ -67,6 +67,7 @@ from swarmpy.plan.agent.tasks.model import (
     Start,
     Stop,
     StoreHostname,
+    TakeOver,
     WorkerState,
 )
 from swarmpy.plan.agent.tasks.readiness import AwaitCheck, AwaitPorts
@@ -199,8 +200,9 @@ class Worker:
         self._shutting_down = False
         self._throttle = Throttle(idle_factor=9.0, max_delay=0.25)
         self._unsaved = False
+        self._saving = asyncio.Lock()
         self._backoff = Backoff(logger)
-        self._exits = ExitTracker(sockets, trigger.refresh, self._start_age)
+        self._exits = ExitTracker(sockets, trigger.refresh, self._start_age, self.awaits_restart)
         self.polled = asyncio.Event()
         """Set, and then replaced, after each container listing."""
         self._hooks = hooks
@@ -299,8 +301,12 @@ class Worker:
         self.tasks[key] = replace(local, assigned=replace(local.assigned, desired=TaskState.SHUTDOWN))
         self.save_soon()
 
-    def record_refusal(self, key: str, call: str) -> None:
-        """Report a call that the task's Docker socket has refused, if it is among the first."""
+    def record_refusal(self, first_task_id: str, call: str) -> None:
+        """Report a call that a task's Docker socket has refused, if it is among the first. The socket is known
+        by the task for which its container was created.
+        """
+        owners = (one.task_id for one in self._containers or () if one.first_task_id == first_task_id)
+        key = next(owners, first_task_id)
         local = self.tasks.get(key)
         if local is None or local.status.state in TERMINAL:
             return
@@ -362,7 +368,8 @@ class Worker:
                     self._reconcile(self._containers)
                     active = self._active_task_ids(self._containers)
                     self._network.engine_networks.set_active_tasks(active)
-                    await self._mounts.retain(active)
+                    first = {one.first_task_id for one in self._containers if one.task_id in active}
+                    await self._mounts.retain(active | first)
                     if self._is_idle and not self._trigger.stale:
                         self._empty.set()
                     if self._network.engine_networks.stale:
@@ -452,7 +459,7 @@ class Worker:
                 async for event in self._engine.events():
                     for hook in self._hooks:
                         hook.on_engine_event(event)
-                    key = event.labels.get(TASK_LABEL)
+                    key = event.task_id
                     if event.action == "kill":
                         self._completion.record_signal(event.container_id)
                     elif event.action != "create" or not (
@@ -483,7 +490,7 @@ class Worker:
 
     def _needed_networks(self) -> set[str]:
         """Return the IDs of the networks of in-flight creates, and of tasks' node-local networks."""
-        creates = [action for _, action in self._in_flight.values() if isinstance(action, Create)]
+        creates = [action for _, action in self._in_flight.values() if isinstance(action, Create | TakeOver)]
         node_local = {network.id for local in self.tasks.values() for network in local.assigned.node_networks}
         return node_local | {connection.network_id for action in creates for connection in action.connections}
 
@@ -582,16 +589,10 @@ class Worker:
                 await self._inspect(action)
                 needs_poll = False
                 return
-            result = await self._executor.execute(action)
-            if isinstance(action, Pull):
-                self._update_task(action.key, prepared=True, image=result)
-                needs_poll = False
-            if isinstance(action, Create):
-                self._just_created[action.key] = created_container(result, action)
-                needs_poll = False
-                self._exits.record_created(result)
-            if isinstance(action, Start):
-                self._completion.record_start(action.container_id)
+            if isinstance(action, Start) and action.reuse:
+                await self._save()  # or the next daemon could not tell this run's exit from the last one's
+            self._record_result(action, await self._executor.execute(action))
+            needs_poll = not isinstance(action, Pull | Create)
         except (EngineUnavailableError, AlreadyCreatedError) as error:
             self._backoff.record_failure(
                 action.key, f"Engine action will be retried: action={type(action).__name__} error={error}"
@@ -625,6 +626,20 @@ class Worker:
             else:
                 self._trigger.wake()
 
+    def _record_result(self, action: EngineAction, result: str) -> None:
+        match action:
+            case Pull():
+                self._update_task(action.key, prepared=True, image=result)
+            case Create():
+                self._just_created[action.key] = created_container(result, action)
+                self._exits.record_created(result)
+                self._update_task(action.key, hooks_passed=0)
+            case TakeOver():
+                self._exits.record_created(action.container_id)
+                self._update_task(action.key, hooks_passed=action.hooks_passed)
+            case Start():
+                self._completion.record_start(action.container_id)
+
     async def _inspect(self, action: InspectVolumes | StoreHostname | FindDatabases) -> None:
         if isinstance(action, InspectVolumes):
             await self._image_volumes.inspect(action)
@@ -632,8 +647,11 @@ class Worker:
             if self._executor.hostnames:
                 await self._executor.hostnames.store(action)
             self._update_task(action.key, hostname_sources=action.sources)
-        elif self._find_databases and (paths := await self._find_databases(action.key, action.container_id)):
-            self._dispatch(Report(action.key, replace(self.tasks[action.key].status, layer_databases=paths)))
+        elif self._find_databases and (container := self.container_of(action.key)):
+            paths = await self._find_databases(container.first_task_id, action.container_id)
+            if paths:
+                status = replace(self.tasks[action.key].status, layer_databases=paths)
+                self._dispatch(Report(action.key, status))
 
     def _handle_error(self, action: EngineAction, error: EngineError) -> None:
         if isinstance(action, Stop | Remove):
@@ -644,6 +662,8 @@ class Worker:
                 )
                 asyncio.get_running_loop().call_later(delay, self._trigger.refresh)
             return
+        if isinstance(action, TakeOver) or (isinstance(action, Start) and action.reuse):
+            logger.warning("cannot restart a container in place: task=%s error=%s", action.key, error)
         if isinstance(action, InspectVolumes):  # that must not stop a task that runs
             self._update_task(action.key, inspected=Inspected((), action.is_final, (), action.followed))
         elif isinstance(action, StoreHostname):
@@ -673,11 +693,12 @@ class Worker:
     # ------------------------------------------------------------ journal
 
     async def _save(self) -> None:
-        if not self._unsaved:
-            return
-        self._unsaved = False
-        if not await self._backoff.save("task journal", self._disk, journal.save, self._saved_state()):
-            self._unsaved = True
+        async with self._saving:
+            if not self._unsaved:
+                return
+            self._unsaved = False
+            if not await self._backoff.save("task journal", self._disk, journal.save, self._saved_state()):
+                self._unsaved = True
 
     def _saved_state(self) -> journal.SavedState:
         managers = tuple(ManagerPeer(*manager) for manager in self._session.managers)
@@ -686,6 +707,20 @@ class Worker:
     def container_of(self, task_id: str) -> Container | None:
         """Return the task's container from the last listing, or None."""
         return next((container for container in self._containers or () if container.task_id == task_id), None)
+
+    def awaits_restart(self, container: Container) -> bool:
+        """Return whether a task has taken the container over, and has yet to start it."""
+        return in_place.awaits_start(self.tasks.get(container.task_id), container)
+
+    def run_of(self, task_id: str) -> tuple[Container, in_place.Run] | None:
+        """Return the container in which the task runs or ran, which a later task may have, and when."""
+        local = self.tasks.get(task_id)
+        reused = local.status.reuse.container_id if local and local.status.reuse else ""
+        for container in self._containers or ():
+            if container.id == reused or container.first_task_id == task_id:
+                runs = in_place.runs(self.tasks, container.id, container.first_task_id)
+                return container, next(run for run in runs if run.task_id == task_id)
+        return None
 
 
 def _may_be_cancelled(action: EngineAction) -> bool:

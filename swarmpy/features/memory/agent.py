@@ -16,7 +16,6 @@ from swarmpy.model import decoding, status_text
 from swarmpy.model.conditions import MEMORY_PRESSURE
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.messages import ClusterUpdate, LeaderMessage, Welcome
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
 
 logger = logging.getLogger(__name__)
 
@@ -132,7 +131,7 @@ class MemoryGuard(AgentPart):
         new = tasks.keys() - last.tasks.keys()
         long_ago = self._agent.clock.now() - (reading.at - last.at + growth.BURST) * 1e9
         listed = self._state.task_containers
-        return any(one.labels.get(TASK_LABEL) in new and 0 < one.started_at < long_ago for one in listed)
+        return any(one.task_id in new and 0 < one.started_at < long_ago for one in listed)
 
     def _relieve(self, reading: Reading, danger: Danger) -> None:
         if reading.at - self._build_ended_at < BUILD_SETTLE_TIME and pressure.can_wait(self._recent):
@@ -159,5 +158,5 @@ class MemoryGuard(AgentPart):
     def _candidates(self) -> list[culprit.Candidate]:
         measured = (self._state.tasks[key] for key in self._history[-1].tasks)
         alive = [local.assigned for local in measured if not status_text.guard_kill(local.stop_reason)]
-        volumes = {one.labels.get(TASK_LABEL, ""): one.written_volumes for one in self._state.task_containers}
+        volumes = {one.task_id: one.written_volumes for one in self._state.task_containers}
         return culprit.candidates(alive, volumes)

@@ -16,7 +16,7 @@ from swarmpy.model.specs import endpoint_view, template_view
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.dependencies.holds import is_awaited
 from swarmpy.plan.network.gaps import NO_DUTIES, ListenerDuties, listener_duties
-from swarmpy.plan.orchestrator import completion
+from swarmpy.plan.orchestrator import completion, in_place
 from swarmpy.plan.orchestrator.health import is_left_to_leader, may_migrate
 from swarmpy.plan.releases.lifecycle_hooks import hooks_must_pass
 from swarmpy.plan.volumes import checkpoints, replicas
@@ -75,7 +75,15 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         keeps_unhealthy=is_left_to_leader(state, service, task),
         may_migrate=may_migrate(state, service, task),
         hooks_must_pass=hooks_must_pass(state, service, task),
+        predecessors=_predecessors(state, task),
+        reuse=task.status.reuse,
     )
+
+
+def _predecessors(state: ClusterState, task: Task) -> tuple[str, ...]:
+    if task.in_place is None or task.status.state >= TaskState.STARTING:
+        return ()
+    return tuple(old.id for old in in_place.predecessors(state, task) if old.node_id == task.node_id)
 
 
 def _desired_state(state: ClusterState, task: Task) -> TaskState:

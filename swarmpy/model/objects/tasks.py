@@ -39,6 +39,16 @@ class PortStatus(msgspec.Struct, frozen=True):
     published: int
 
 
+class Reuse(msgspec.Struct, frozen=True, gc=False):
+    """A container that a task has taken over from an earlier one. Times are by its node's clock (ns)."""
+
+    container_id: str
+    since: int
+    """From when the container's output is this task's."""
+    finished_at: int
+    """When the container last exited before that."""
+
+
 class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """A task's last observed status. `at` is when the state was reached; `err` is shown to the user."""
 
@@ -47,6 +57,8 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     message: str = "created"
     err: str = ""
     container_id: str = ""
+    reuse: Reuse | None = None
+    """Set if that container was restarted in place."""
     hostname: str = ""
     """The container's hostname if that was kept from an earlier task; see plan/volumes/hostnames.py."""
     pid: int = 0
@@ -99,6 +111,15 @@ class TaskHealth(StrictStruct, frozen=True, kw_only=True, gc=False):
     """How often in a row the slot's task was restarted or replaced as unhealthy, to no lasting effect."""
     start_allowance: int = 0
     """How long (ns) the task may take to become healthy, if the Engine gives up earlier."""
+
+
+class InPlace(StrictStruct, frozen=True, kw_only=True, gc=False):
+    """What a task that may restart its slot's container inherits; see `plan.orchestrator.in_place`."""
+
+    predecessors: tuple[str, ...]
+    """The IDs of the tasks that may have the container, newest first."""
+    exits: int = 0
+    """How often in a row it has ended without recovering."""
 
 
 class OneOff(StrictStruct, frozen=True, kw_only=True, gc=False):
@@ -179,6 +200,7 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     """See `plan.orchestrator.health`."""
     last_probe: LastProbe | None = None
     """See `plan.orchestrator.old_tasks`."""
+    in_place: InPlace | None = None
 
     @property
     def source_id(self) -> str:

@@ -98,6 +98,8 @@ def _transition(now: int, task: Task, status: TaskStatus) -> Task | None:
         return None
     if not is_container_id(status.container_id):  # its prefix becomes a DNS name
         status = replace(status, container_id="")
+    if status.reuse and (status.reuse.container_id != status.container_id or task.in_place is None):
+        status = replace(status, reuse=None)
     if status.exposed_ports:
         exposed = status.exposed_ports[:MAX_EXPOSED_PORTS]
         status = replace(status, exposed_ports=tuple(port for port in exposed if 0 < port < 2**16))

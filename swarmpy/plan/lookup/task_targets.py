@@ -1,6 +1,7 @@
 """Chooses the task that exec, cp or port-forward reaches, from a user's reference."""
 
 from contextlib import suppress
+from operator import attrgetter
 
 from swarmpy.model.errors import InvalidArgument, NotFound, Unavailable
 from swarmpy.model.lifecycle import TaskState
@@ -48,9 +49,19 @@ def by_container(state: ClusterState, reference: str) -> Task | None:
             for task in state.tasks
             if task.id.startswith(reference) or task.status.container_id.startswith(reference)
         ]
-    if len(matches) > 1:
+    if len({task.status.container_id or task.id for task in matches}) > 1:
         raise InvalidArgument(f"{reference} is ambiguous ({len(matches)} tasks match): use the task's name")
-    return matches[0] if matches and matches[0].status.container_id else None
+    return _owner(state, matches[0]) if matches and matches[0].status.container_id else None
+
+
+def _owner(state: ClusterState, task: Task) -> Task:
+    """Return the task that has this one's container now, which after a restart in place is a later one."""
+    heirs = [
+        other
+        for other in state.tasks_of(task.service_id)
+        if other.node_id == task.node_id and other.status.container_id == task.status.container_id
+    ]
+    return max(heirs, key=attrgetter("created_at"), default=task)
 
 
 def _by_prefix(state: ClusterState, reference: str) -> Task:
@@ -67,7 +78,7 @@ def _by_prefix(state: ClusterState, reference: str) -> Task:
         raise InvalidArgument(f"{reference} is ambiguous (a service and a task match): use a name")
     if not task.status.container_id:
         raise Unavailable(f"task {task.name} has no container: it is {task.status.state.api_name}")
-    return task
+    return _owner(state, task)
 
 
 def _is_at(state: ClusterState, task: Task, suffix: str) -> bool:

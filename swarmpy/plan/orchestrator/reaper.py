@@ -2,6 +2,7 @@
 
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import RUN_ENDED, Service, Task
+from swarmpy.plan.orchestrator import in_place
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.probe_history import last_to_run, reference_tasks
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own, last_task, max_attempts
@@ -54,13 +55,14 @@ def reap_slot(now: int, state: ClusterState, service: Service | None, slot: Slot
 
 
 def _deletable(service: Service, slot: Slot, surplus: list[Task]) -> list[Task]:
-    """Filter out of `surplus` the tasks that are needed to interpret the remaining history, or to judge
-    the next version.
+    """Filter out of `surplus` the tasks that are needed to interpret the remaining history, to judge
+    the next version, or for their container.
     """
     if not surplus:
         return surplus
     run = slot.version_run(slot.newest)
     needed = reference_tasks(service, slot.tasks)
+    needed.update(in_place.awaited_tasks(last_task(slot)))
     last = last_to_run(slot.tasks)
     if last is not None and last.status.listeners:  # its replacement must listen too
         needed.add(last.id)

@@ -18,6 +18,7 @@ from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskHealth, T
 from swarmpy.model.specs import compact_json, endpoint_view, service_view, template_view
 from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.orchestrator import in_place
 from swarmpy.plan.volumes import anonymous, borrowed, kept
 from swarmpy.state.cluster_state import ClusterState
 
@@ -157,6 +158,7 @@ def new_task(
     if isinstance(slot_key, int):
         template = borrowed.with_borrowed_volumes(state, service, template)
     template = kept.with_kept_volumes(state, service, slot_key, template)
+    old = state.tasks.get(replaces) or (target.newest if isinstance(target, Slot) else None)
     task_id = ""
     count = 0
     while not task_id or task_id in state.tasks:
@@ -182,6 +184,7 @@ def new_task(
         run_state="" if service.runs is None else RUN_ACTIVE,
         health=_inherited_health(service, state.tasks.get(replaces)),
         after_hold=bool(service.halted_by),
+        in_place=in_place.inherit(state, service, old),
     )
 
 

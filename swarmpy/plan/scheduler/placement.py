@@ -15,6 +15,7 @@ from swarmpy.model.status_text import lacks_bind_source
 from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.nodes.status import is_usable
+from swarmpy.plan.orchestrator import in_place
 from swarmpy.plan.scheduler.filters import (
     NodeInfo,
     Requirements,
@@ -33,7 +34,7 @@ from swarmpy.plan.scheduler.pending import (
 )
 from swarmpy.plan.scheduler.queue import PriorityQueue
 from swarmpy.plan.scheduler.ranking import NodeRanker
-from swarmpy.plan.scheduler.volumes import Choice, VolumePlacement
+from swarmpy.plan.scheduler.volumes import Choice, Decision, VolumePlacement
 from swarmpy.plan.types import EMPTY_PLAN, Plan, run_to_completion
 from swarmpy.plan.volumes.affinity import has_one_replica
 from swarmpy.plan.volumes.waits import Wait
@@ -145,7 +146,10 @@ class SchedulingPass:
         decision = self._volumes.decide(task, required)
         pending.with_volumes.watch(task_id, self._volumes.dependencies(task, decision))
         cause = "which has its volumes"
-        if isinstance(decision, Choice):
+        if restart := self._node_with_container(task, decision):
+            decision = restart
+            cause = "which has its container"
+        elif isinstance(decision, Choice):
             decision = self._choose(task, decision)
             cause = "which suits its volumes"
         if task.node_id:
@@ -165,6 +169,16 @@ class SchedulingPass:
         assert isinstance(placed.item, Task)
         self._volumes.record(placed.item)
         return [Put(placed.item, f"placed on node {decision.node.hostname}, {cause}")]
+
+    def _node_with_container(self, task: Task, decision: Decision) -> NodeInfo | None:
+        """Return the node on which the task can restart in place, if it fits and the volumes allow that."""
+        node_id = in_place.preferred_node(self.state, task)
+        is_allowed = decision is None or (isinstance(decision, Choice) and node_id in decision.allowed)
+        if not is_allowed or node_id not in self._node_set.ranks:
+            return None
+        group = group_key(task)
+        mask = 1 << self._node_set.ranks[node_id]
+        return next(self._ranked_nodes(group, self._pending_tasks.task_groups[group], mask), None)
 
     def _choose(self, task: Task, choice: Choice) -> NodeInfo | Wait | None:
         """Return the best node that the choice allows. Without one, the task's group finds none either."""

@@ -17,9 +17,9 @@ ANY = "*"
 
 def may_have_data(task: Task) -> bool:
     """Return whether the task's mounts are looked at before it is scheduled. A single replica's predecessor
-    may have data in a volume that is not in the template.
+    may have data in a volume that is not in the template, and any predecessor in its container.
     """
-    is_successor = task.after_hold or (task.slot == 1 and task.replaces)
+    is_successor = task.after_hold or task.in_place or (task.slot == 1 and task.replaces)
     return bool(is_successor or volume_mounts(task.template) or recorded_paths(task))
 
 

@@ -22,6 +22,7 @@ from swarmpy.plan.nodes.status import (
     is_shutting_down,
     is_usable,
 )
+from swarmpy.plan.orchestrator import in_place
 from swarmpy.plan.scheduler.capacity import static_misfit
 from swarmpy.plan.scheduler.explain import NodeVerdict
 from swarmpy.plan.scheduler.filters import (
@@ -172,7 +173,8 @@ class VolumePlacement:
         is_shared = is_shared or bool(shared.followed_volumes(state, service, task))
         reads_all = is_shared or isinstance(decision, Choice) or survey.awaited_names(state, task)
         follows_others = binds.recorded_paths(task) or data.guarded(state, service, task)
-        predecessors = (state.tasks.get(task.replaces), self._left_running.get(user))
+        predecessors = [state.tasks.get(task.replaces), self._left_running.get(user)]
+        predecessors += in_place.predecessors(state, task)
         return {
             *(("node", old.node_id) for old in predecessors if old is not None),
             ("service", task.service_id),

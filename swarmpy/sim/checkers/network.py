@@ -12,7 +12,6 @@ from swarmpy.model.network import addressing
 from swarmpy.model.objects import Network, Task
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
 from swarmpy.plan.agent.tasks import readiness
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.network.gaps import interim_backends
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
@@ -36,7 +35,7 @@ MIN_DRAIN_FRACTION = 0.85
 
 def task_id_of(container: Container) -> str:
     """Return the container's task ID, or ""."""
-    return container.labels.get(TASK_LABEL, "")
+    return container.task_id
 
 
 def addresses_of(container: Container) -> Iterator[tuple[str, str]]:

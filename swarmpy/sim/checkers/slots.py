@@ -14,7 +14,6 @@ from collections.abc import Iterable, Iterator
 
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Task
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.nodes.sickness import is_overdue
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
@@ -174,14 +173,14 @@ class SlotChecker(Checker):
         self, container: Container, machine: str, running: Iterable[tuple[Container, str]]
     ) -> Iterator[CheckFailure]:
         """Check that no container in `running` belongs to the same slot as the starting `container`."""
-        task = self.tasks.get(container.labels.get(TASK_LABEL, ""))
+        task = self.tasks.get(container.task_id)
         if task is None:
             yield "no-stray", f"container {container.name} started on {machine} but belongs to no task"
             return
         if task.only_pulls:
             yield "no-stray", f"task {task.name} started on {machine}, but should only pull its image"
         for other, other_machine in running:
-            other_task = self.tasks.get(other.labels.get(TASK_LABEL, ""))
+            other_task = self.tasks.get(other.task_id)
             if other_task is None or slot_key(other_task) != slot_key(task):
                 continue
             if other_task.id == task.id:

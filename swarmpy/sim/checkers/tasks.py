@@ -14,7 +14,6 @@ from swarmpy.model.lifecycle import (
 )
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs.task import Reservations
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.allocator import addresses
 from swarmpy.plan.constraints import node_matches
 from swarmpy.plan.orchestrator.restart_policy import may_restart, occupants
@@ -50,10 +49,10 @@ class ContainerChecker(Checker):
     def check_converged(self, state: ClusterState, exempt: frozenset[str]) -> Iterator[CheckFailure]:
         """Check that running tasks and running containers correspond one to one."""
         running = [
-            (container.labels[TASK_LABEL], machine.name)
+            (container.task_id, machine.name)
             for machine in self._sim.machines.values()
             for container in machine.dockerd.all_containers
-            if container.state == "running" and TASK_LABEL in container.labels
+            if container.state == "running" and container.task_id
         ]
         return check_containers(state, running)
 

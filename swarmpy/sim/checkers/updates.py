@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Node, Service, Task, UpdateStatus
 from swarmpy.model.specs import UpdateConfig
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.nodes.status import is_shutting_down
 from swarmpy.plan.orchestrator import stop_first
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
@@ -55,7 +54,7 @@ class UpdateChecker:
     def on_container_lost(self, container: Container) -> None:
         """Record a container lost with its host, unless it was unhealthy and due to fail anyway."""
         if container.health != "unhealthy":
-            self.lost_tasks.add(container.labels.get(TASK_LABEL, ""))
+            self.lost_tasks.add(container.task_id)
 
     def check_transition(
         self, old: ClusterState, new: ClusterState, new_tasks: Iterable[Task]

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import SimMachine, Simulation
 from swarmpy.state.cluster_state import ClusterState
@@ -99,7 +98,7 @@ class VolumeChecker:
         for one in list(self._writers()):
             if any(self._sim.net.is_blocked(other.host, one.machine.host) for other in powered):
                 self._cut_off.add(one.container.id)
-            if one.container.labels.get(TASK_LABEL) in self._serving:
+            if one.container.task_id in self._serving:
                 rows = self.acknowledged.get(one.database, b"")
                 self.acknowledged[one.database] = one.disk[one.source] = rows + bytes([len(rows) % 251])
                 self._sources[one.database] = one.source

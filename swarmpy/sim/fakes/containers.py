@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from swarmpy.model.streams.usage import Counters
+from swarmpy.plan.agent.tasks.container import task_of
 from swarmpy.ports import ObservedContainer
 
 
@@ -43,6 +44,8 @@ class Behaviour:
     reachable: bool = True
     """Whether the image's registry is reachable."""
     startable: bool = True
+    leaves_lock: bool = False
+    """Whether it exits at once if its container has run before, as over a stale PID file."""
     listen_delay: tuple[float, float] | None = (0.0, 0.0)
     """Range of seconds from start until it listens, or None if it never does."""
     volumes: tuple[str, ...] = ()
@@ -72,6 +75,7 @@ BEHAVIOURS = {
     "job": Behaviour(runs_for=(0.5, 3.0), exit_code=0),
     "flaky": Behaviour(runs_for=(2.0, 30.0), exit_code=1),
     "fleeting": Behaviour(runs_for=(0.3, 4.0), exit_code=1),
+    "locking": Behaviour(leaves_lock=True, exit_code=1),
     "stubborn": Behaviour(stop_time=(3.0, 30.0)),
     "sick": Behaviour(has_healthcheck=True, healthy=False),
     "probed": Behaviour(has_healthcheck=True),
@@ -132,12 +136,18 @@ class Container:
     application: Application | None = field(default=None, repr=False)
     is_deadlocked: bool = False
     """Whether its `application` hangs, and ignores the stop signal."""
+    removed_by_hand: bool = False
     watchers: list[asyncio.Future[None]] = field(default_factory=list, repr=False)
     cores: float = 0.001
     """The CPU that it uses at present. See `set_load`."""
     memory_bytes: int = 1 << 20
     cpu_used: tuple[float, float] = (0.0, 0.0)
     """The virtual time at which `cores` last changed, and the CPU seconds used until then."""
+
+    @property
+    def task_id(self) -> str:
+        """The ID of the task that has the container, or ""."""
+        return task_of(self.name, self.labels)
 
     async def wait_changed(self) -> None:
         """Wait until the container prints or exits, or its Engine crashes."""

@@ -232,6 +232,14 @@ class Dockerd(Hangable):
         self.emit_event("create", self.containers[key])
         return key
 
+    def rename(self, key: str, name: str) -> None:
+        """POST /containers/{id}/rename."""
+        container = self.find(key)
+        if any(other.name == name for other in self.containers.values()):
+            raise EngineError(f'Conflict. The container name "/{name}" is already in use', conflict=True)
+        self.trace.emit(self.name, f"container renamed: name={name} from={container.name}")
+        container.name = name
+
     def remove_network(self, name: str) -> None:
         """DELETE /networks/{name}."""
         alive = [
@@ -298,7 +306,9 @@ class Dockerd(Hangable):
                 self.schedule(delay, self._print, container, incarnation, stream, line)
             else:
                 container.print(self.clock.now(), stream, line)
-        if behaviour.runs_for is not None:
+        if behaviour.leaves_lock and incarnation > 1:
+            self.schedule(0.05, self._exit_on_schedule, container, incarnation)
+        elif behaviour.runs_for is not None:
             self.schedule(
                 self.rng.uniform(*behaviour.runs_for), self._exit_on_schedule, container, incarnation
             )
@@ -428,7 +438,7 @@ class Dockerd(Hangable):
         """Send an event to all subscribers, unless it is randomly dropped."""
         if self.event_loss_rate and self.rng.random() < self.event_loss_rate:
             return
-        event = EngineEvent(action, container.id, container.labels)
+        event = EngineEvent(action, container.id, {**container.labels, "name": container.name})
         for number in sorted(self._listeners):
             self._listeners[number].put_nowait(event)
 

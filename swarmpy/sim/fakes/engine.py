@@ -188,6 +188,10 @@ class SimEngine:
             ]
         )
 
+    async def rename(self, container_id: str, name: str) -> None:
+        """Give a container another name."""
+        await self.daemon.request(lambda: self.daemon.rename(container_id, name))
+
     async def start(self, container_id: str) -> None:
         """Start a container."""
         await self.daemon.request(lambda: self.daemon.start(container_id), *self.daemon.start_time)
@@ -239,7 +243,7 @@ class SimEngine:
                 at, stream, data = container.output[position]
                 position += 1
                 wanted = query.stdout if stream == "stdout" else query.stderr
-                if wanted and at >= query.since:
+                if wanted and query.since <= at < (query.until or math.inf):
                     yield LogFrame(stream, data, _format_timestamp(at) if query.timestamps else "")
             if not query.follow or container.state != "running":
                 return

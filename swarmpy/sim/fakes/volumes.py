@@ -14,7 +14,6 @@ from swarmpy.model.databases import SQLITE_HEADER
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.model.streams.snapshots import CopyRecord
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.hostnames import Record
 from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
 from swarmpy.ports import MAX_CHUNK_BYTES, CopyLink, EngineError, StagedVolume, VolumeError
@@ -166,7 +165,7 @@ class SimVolumes:
                 id=item.id,
                 name=item.name,
                 running=item.state == "running",
-                task_id=item.labels.get(TASK_LABEL, ""),
+                task_id=item.task_id,
             )
             for item in self._dockerd.containers.values()
             if name in mounted_volumes(item)

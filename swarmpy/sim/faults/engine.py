@@ -87,5 +87,6 @@ def _container_removed(sim: Simulation, rng: random.Random) -> Undo | None:
     if not present:
         return None
     daemon, container = rng.choice(present)
+    container.removed_by_hand = True
     daemon.delete(container.id)
     return no_undo

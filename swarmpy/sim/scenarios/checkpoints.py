@@ -17,7 +17,6 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Snapshot
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.orchestrator.update import PAUSED_STATES
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.ports import ControlPlane
@@ -72,7 +71,7 @@ class CheckpointScenario(LeaderFaultScenario):
             if lost := [row for row in missing if row.partition(b"/")[0] not in self._sacrificed]:
                 self.sim.report_violation("no-lost-write", f"volume {name} lacks {len(lost)} rows")
         for container in self._home.dockerd.all_containers:
-            task = self._state.tasks.get(container.labels.get(TASK_LABEL, ""))
+            task = self._state.tasks.get(container.task_id)
             is_routed = task is not None and task.status.state is TaskState.RUNNING
             if container.state == "running" and container.statuses and (is_routed or self._is_direct):
                 container.connections += 1

@@ -37,6 +37,7 @@ from swarmpy.sim.checkers.membership import MembershipChecker
 from swarmpy.sim.checkers.network import NetworkChecker
 from swarmpy.sim.checkers.network_convergence import NetworkConvergenceChecker
 from swarmpy.sim.checkers.raft import RaftChecker
+from swarmpy.sim.checkers.restarts import RestartChecker
 from swarmpy.sim.checkers.slots import SlotChecker
 from swarmpy.sim.checkers.snapshots import SnapshotChecker
 from swarmpy.sim.checkers.state_encoding import SnapshotEncoder
@@ -107,6 +108,7 @@ class ClusterScenario:
         self.tokens: dict[str, str] = {}
         self.operator = Operator(self, self.raft_checker, self.add_machine)
         self.slot_checker = SlotChecker(sim)
+        self.restart_checker = RestartChecker(self.slot_checker.tasks)
         self.event_checker = EventChecker(self)
         self.network_checker = NetworkChecker(sim)
         self.connectivity_checker = ConnectivityChecker(self.network_checker)
@@ -114,6 +116,7 @@ class ClusterScenario:
             MembershipChecker(self, self.raft_checker, self.operator.machines_by_node),
             TaskChecker(),
             self.slot_checker,
+            self.restart_checker,
             self.event_checker,
             ContainerChecker(sim),
             AddressChecker(),
@@ -307,6 +310,8 @@ class ClusterScenario:
         ]
         for rule, message in self.slot_checker.check_container_start(container, machine.name, running):
             self.sim.report_violation(rule, message)
+        for rule, message in self.restart_checker.check_container_start(machine, container):
+            self.sim.report_violation(rule, message)
         self.network_checker.on_container_start(machine, container)
         for feature in self.features.values():
             feature.on_container_start(machine, container)
@@ -420,17 +425,11 @@ class ClusterScenario:
             yield from checker.check_converged(state, lacking_addresses | lacking_resources | blocked)
 
     def run_final_checks(self) -> None:
-        """Check that the history is linearizable, no container started twice and no handler failed."""
+        """Check that the history is linearizable and that no handler failed."""
         sim = self.sim
         reason = check_indexed(self.workload.history, self.states) or self.workload.check_writes(self.states)
         if reason is not None:
             sim.report_violation("linearizable", reason)
-        for machine in sim.machines.values():
-            for container in machine.dockerd.all_containers:
-                if container.incarnation > 1:
-                    sim.report_violation(
-                        "no-restart", f"{container.name} was started {container.incarnation} times"
-                    )
         if sim.net.handler_errors:
             sim.report_violation("no-crash", sim.net.handler_errors[0])
         if sim.loop.unhandled_errors:

@@ -10,7 +10,6 @@ from swarmpy.model.commands import CreateService, UpdateNode, UpdateService
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.route_probes import passes
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.fakes.containers import Container
@@ -53,7 +52,7 @@ class DeploymentScenario(LeaderFaultScenario):
 
     def _containers(self) -> dict[str, Container]:
         running = (one for item in self.sim.machines.values() for one in item.dockerd.all_containers)
-        return {one.labels[TASK_LABEL]: one for one in running if one.state == "running"}
+        return {one.task_id: one for one in running if one.state == "running"}
 
     def _check(self) -> None:
         if not self._has_served:

@@ -9,7 +9,6 @@ from typing import Any
 
 from swarmpy.model.commands import CreateService, UpdateNode
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.orchestrator.progress import compute_progress, count_stopping
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.fakes.containers import Container
@@ -52,7 +51,7 @@ class SlowNodeScenario(LeaderFaultScenario):
             machine.dockerd.on_signal = partial(self._on_signal, machine)
 
     def _on_signal(self, machine: SimMachine, container: Container) -> None:
-        task = self._state.tasks.get(container.labels[TASK_LABEL])
+        task = self._state.tasks.get(container.task_id)
         if machine is not self._sick or (task is not None and task.service_id != MOVABLE):
             self.sim.report_violation("fault-stays-local", f"{container.name} was stopped on {machine.name}")
 

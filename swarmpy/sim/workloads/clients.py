@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from swarmpy.model.commands import AnyCommand, CreateService, RemoveService, UpdateNode, UpdateService
 from swarmpy.model.errors import Ambiguous, ClusterError
 from swarmpy.model.ids import derive_id
+from swarmpy.model.labels.compose import IN_PLACE_LABEL
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.checkers.linearizability import Op, StatesByIndex, check_effects
 from swarmpy.sim.fakes.environment import SimMachine
@@ -36,6 +37,8 @@ RESERVATION_RATE = 0.25
 """Fraction of services that reserve resources."""
 RESERVATIONS = (("NanoCPUs", 10**9), ("NanoCPUs", 5 * 10**9 // 2), ("MemoryBytes", 3 << 30))
 """Sized for nodes with 4 CPUs and 8 GiB."""
+IN_PLACE_RATE, LOCKING_RATE = 0.5, 0.25
+"""Fraction of services that restart in place, and of their plain servers that cannot."""
 MAX_RESTART_ATTEMPTS = 2
 """Restart limit of a service that always crashes."""
 
@@ -227,6 +230,7 @@ class Workload:
         spec = self._with_listen_behaviour(json.loads(op.value))
         randomize_update_config(spec, self.cluster.sim.make_rng(f"updates {name}"))
         self._add_reservations(spec)
+        self._restart_in_place(spec)
         for extend in self.extensions:
             extend(spec)
         op.value = self._with_networks(spec, state, rng)
@@ -265,6 +269,16 @@ class Workload:
             reservations["GenericResources"] = [{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 1}}]
         if reservations:
             spec["TaskTemplate"]["Resources"] = {"Reservations": reservations}
+
+    def _restart_in_place(self, spec: dict[str, Any]) -> None:
+        """Randomly have the service restart in place. A separate RNG keeps other choices unchanged."""
+        rng = self.cluster.sim.make_rng(f"restarting {spec['Name']}")
+        if rng.random() >= IN_PLACE_RATE:
+            return
+        spec["Labels"][IN_PLACE_LABEL] = "true"
+        container = spec["TaskTemplate"]["ContainerSpec"]
+        if container["Image"] == "web:1" and rng.random() < LOCKING_RATE:
+            container["Image"] = "locking:1"
 
     def _change_service(
         self, op: Op, state: ClusterState, service: Any, action: str, mark: str, rng: random.Random

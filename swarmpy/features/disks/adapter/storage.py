@@ -10,7 +10,7 @@ from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.features.disks.plan.ledger import CacheRecord, EngineImage
 from swarmpy.model.images import canonical_name
 from swarmpy.model.syntax.timestamps import parse_timestamp
-from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL
+from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, task_of
 from swarmpy.ports import EngineError
 
 TIMEOUT = 120.0
@@ -121,9 +121,10 @@ def _is_finished_task(container: Mapping[str, Any], cluster_id: str) -> bool:
     """
     volumes = (mount.get("Name") or "" for mount in container.get("Mounts") or ())
     labels = container.get("Labels") or {}
+    names = container.get("Names") or ()
     return (
         container.get("State") in ("exited", "dead")
         and labels.get(CLUSTER_LABEL) == cluster_id
-        and any(name.endswith(f".{labels.get(TASK_LABEL)}") for name in container.get("Names") or ())
+        and any(name.endswith(f".{task_of(name.lstrip('/'), labels)}") for name in names)
         and not any(map(_ANONYMOUS_VOLUME.fullmatch, volumes))
     )

@@ -4,8 +4,10 @@ What cannot be stored yet waits in the Engine's files. The methods block, and ra
 """
 
 from collections import Counter, defaultdict, deque
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import groupby
 from pathlib import Path
 
 import msgspec
@@ -16,12 +18,14 @@ from swarmpy.features.history.adapter.log_store import LogStore
 from swarmpy.features.history.plan.log_retention import account_of, fold_gaps
 from swarmpy.features.history.port.logs import Containers
 from swarmpy.model import decoding
-from swarmpy.model.streams.kept_logs import DROPPED, Chunk, Source
+from swarmpy.model.streams.kept_logs import DROPPED, Chunk, Line, Source
 from swarmpy.ports import Clock
 
 NODE_BYTES = 4 << 20
 SERVICE_BYTES = 3 << 20
 """How much of the Engine's files one pass reads, in all and for one service."""
+MAX_EARLIER_TASKS = 20
+"""How many of the tasks that ran in one container are remembered, for lines that are read late."""
 
 
 class _Saved(msgspec.Struct, frozen=True):
@@ -30,6 +34,7 @@ class _Saved(msgspec.Struct, frozen=True):
     source: Source | None = None
     cursor: Cursor | None = None
     read_until: int = 0
+    earlier: tuple[Source, ...] = ()
 
 
 @dataclass(slots=True)
@@ -39,6 +44,12 @@ class _Reader:
     read_until: int
     """The time of the last line that was read, where a gap would begin."""
     is_watched: bool
+    earlier: tuple[Source, ...] = ()
+    """The tasks that ran in the container before `source`, newest first."""
+
+    def source_of(self, line: Line) -> Source:
+        sources = (self.source, *self.earlier)
+        return next((one for one in sources if line[0] >= one.started), sources[-1])
 
 
 class OutputRecorder:
@@ -82,10 +93,20 @@ class OutputRecorder:
                 path = Path(engine_root, "containers", key, f"{key}-json.log")
                 log = ContainerLog(path, saved.source.key, saved.cursor)
                 self._readers[key] = _Reader(
-                    saved.source, log, saved.read_until, self._watch.add(path.parent)
+                    saved.source, log, saved.read_until, self._watch.add(path.parent), saved.earlier
                 )
+            if source.task != saved.source.task:
+                self._hand_over(key, source)
             if self._readers[key].log.refresh():
                 self._note_gap(self._readers[key], 0)
+
+    def _hand_over(self, key: str, source: Source) -> None:
+        """Save this at once, or lines that are read again would be stored a second time, for another task."""
+        reader = self._readers[key]
+        reader.earlier = (reader.source, *reader.earlier)[:MAX_EARLIER_TASKS]
+        reader.source = source
+        self._saved[key] = msgspec.structs.replace(self._saved[key], source=source, earlier=reader.earlier)
+        self.save()
 
     def record(self, engine_root: str, containers: Containers) -> None:
         """Do one pass over the containers, and over the removed ones that still have unread lines."""
@@ -142,7 +163,7 @@ class OutputRecorder:
             before = reader.log.backlog
             if lines := reader.log.read():
                 reader.read_until = lines[-1][0]
-                chunks += self._store.pack(reader.source, lines)
+                chunks += self._pack(reader, lines)
             used[account] += max(1024, before - reader.log.backlog)
             if reader.log.backlog:
                 waiting[account].append(reader)
@@ -150,11 +171,21 @@ class OutputRecorder:
                 turns.append(account)
         return chunks
 
+    def _pack(self, reader: _Reader, lines: list[Line]) -> Iterator[Chunk]:
+        if not reader.earlier:
+            return self._store.pack(reader.source, lines)
+        return (
+            chunk
+            for source, own in groupby(lines, reader.source_of)
+            for chunk in self._store.pack(source, [(line[0], source.key, *line[2:]) for line in own])
+        )
+
     def up_to_date(self) -> list[Source]:
         """Return the tasks whose lines were all stored in the last pass."""
         if self._unstored:
             return []
-        return [one.source for one in self._readers.values() if one.log.exists and not one.log.backlog]
+        read = (one for one in self._readers.values() if one.log.exists and not one.log.backlog)
+        return [source for one in read for source in (one.source, *one.earlier)]
 
     def unrecorded(self) -> list[Source]:
         """Return the tasks that have no file to read."""
@@ -182,7 +213,7 @@ class OutputRecorder:
         self._store.files.close()
         if not self._unstored and not self.gaps:
             for key, reader in self._readers.items():
-                self._saved[key] = _Saved(reader.source, reader.log.cursor, reader.read_until)
+                self._saved[key] = _Saved(reader.source, reader.log.cursor, reader.read_until, reader.earlier)
         if self._saved != self._written:
             self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             temporary = self._path.with_suffix(".new")

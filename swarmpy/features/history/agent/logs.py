@@ -32,6 +32,7 @@ from swarmpy.model.streams.kept_logs import (
     Query,
     Source,
 )
+from swarmpy.plan.agent.tasks import in_place
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.model import Remove, Start
 from swarmpy.ports import Channel, RemoteError, TransportError
@@ -155,7 +156,7 @@ class LogRecorder(AgentPart):
             service_name=task.service_name,
             task=task.id,
             slot=task.slot,
-            started=started,
+            started=local.status.reuse.since if local.status.reuse else started,
         )
 
     def _containers(self, only: str = "") -> Containers:
@@ -163,6 +164,8 @@ class LogRecorder(AgentPart):
         for container in self._agent.state.task_containers:
             if container.started_at and only in ("", container.id):
                 task_id = container.labels.get(TASK_LABEL, "")
+                if task_id != container.task_id:  # a later task's lines begin once it has said when
+                    task_id = in_place.runs(self._agent.state.tasks, container.id, task_id)[-1].task_id
                 self._note_task(task_id, container.started_at)
                 if task_id in self._tasks:
                     found[container.id] = self._tasks[task_id]

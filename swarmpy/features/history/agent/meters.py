@@ -12,7 +12,6 @@ from swarmpy.model.specs import template_view
 from swarmpy.model.streams.disks import NodeUsage
 from swarmpy.model.streams.records import Use
 from swarmpy.model.streams.usage import Counters
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import EngineError, ObservedContainer
 from swarmpy.ports.volumes import VolumeError
 
@@ -76,7 +75,7 @@ class ServiceMeter:
         """Yield the tasks whose containers run."""
         state = self._agent.state
         for container in state.task_containers:
-            local = state.tasks.get(container.labels.get(TASK_LABEL, ""))
+            local = state.tasks.get(container.task_id)
             if local is not None and container.state in ("running", "paused"):
                 yield local.assigned, container
 

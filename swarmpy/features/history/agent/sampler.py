@@ -28,7 +28,6 @@ from swarmpy.model.streams.records import (
     Use,
 )
 from swarmpy.model.streams.traffic import Counts, Versions
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import Channel, EngineEvent
 from swarmpy.ports.metrics import NodeMetrics, ServiceMetrics
 from swarmpy.streams.calls import Handler, handle
@@ -78,7 +77,7 @@ class Sampler(AgentPart):
 
     def on_engine_event(self, event: EngineEvent, /) -> None:
         """Note a kill for memory. For a child process, this event is all that the Engine reliably shows."""
-        local = self._agent.state.tasks.get(event.labels.get(TASK_LABEL, ""))
+        local = self._agent.state.tasks.get(event.task_id)
         if event.action != "oom" or local is None or not self._wanted.is_set():
             return
         task = local.assigned

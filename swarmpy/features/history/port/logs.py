@@ -7,7 +7,10 @@ from swarmpy.model.objects import HistoryPurge
 from swarmpy.model.streams.kept_logs import Chunk, Holding, Query, SearchReply, Source
 
 Containers = Mapping[str, Source | None]
-"""By container ID, the task to record. None excludes a container for the rest of its life."""
+"""By container ID, the task to record. None excludes a container for the rest of its life.
+
+If the task is another than before, the container was restarted in place, and has its lines from `started` on.
+"""
 Routed = Mapping[str, tuple[Source, int]]
 """By service name, the source to record its requests under, and the time from which they are its own."""
 

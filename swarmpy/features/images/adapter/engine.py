@@ -89,10 +89,12 @@ class DockerImages:
 
     async def inspect_of_task(self, task_id: str) -> LocalImage:
         """Return the image from which a task's container was created."""
-        query = {"all": "1", "filters": json.dumps({"label": [f"{TASK_LABEL}={task_id}"]})}
-        if not (containers := await self._client.request("GET", "/containers/json", query=query)):
-            raise EngineError("the task's container has been removed")
-        return await self.inspect(containers[0]["ImageID"])
+        # After a restart in place, only the name has the task's ID.
+        for filters in ({"label": [f"{TASK_LABEL}={task_id}"]}, {"name": [rf"\.{task_id}$"]}):
+            query = {"all": "1", "filters": json.dumps(filters)}
+            if containers := await self._client.request("GET", "/containers/json", query=query):
+                return await self.inspect(containers[0]["ImageID"])
+        raise EngineError("the task's container has been removed")
 
     async def export(self, local: LocalImage, progress: Callable[[int], None]) -> Image:
         """Copy an image to the blob store."""

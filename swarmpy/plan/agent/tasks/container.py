@@ -44,6 +44,8 @@ CLUSTER_LABEL = "io.swarmpy.cluster"
 GRACE_LABEL = "io.swarmpy.grace"
 """Label with the seconds between the stop signal and SIGKILL, used once the task is no longer known."""
 TASK_LABEL = "com.docker.swarm.task.id"
+"""Label with the ID of the task for which the container was created. `task_of` tells which has it now."""
+TASK_NAME_LABEL = "com.docker.swarm.task.name"
 NODE_LABEL = "com.docker.swarm.node.id"
 DEFAULT_GRACE = 10.0
 CPU_PERIODS = (100_000, 1_000_000)
@@ -224,13 +226,24 @@ def _labels(task: AssignedTask, spec: ContainerSpec, cluster_id: str) -> dict[st
         **spec.labels,
         "com.docker.swarm.task": "",
         TASK_LABEL: task.id,
-        "com.docker.swarm.task.name": task.name,
+        TASK_NAME_LABEL: task.name,
         NODE_LABEL: task.node_id,
         "com.docker.swarm.service.id": task.service_id,
         "com.docker.swarm.service.name": task.service_name,
         CLUSTER_LABEL: cluster_id,
         GRACE_LABEL: format(spec.grace_seconds, "g"),
     }
+
+
+def task_of(name: str, labels: Mapping[str, str]) -> str:
+    """Return the ID of the task that has the container with this name and these labels, or "".
+
+    A task that takes over a container gives it its own name, which differs from the first only in the ID.
+    """
+    slot, _, task_id = name.rpartition(".")
+    if slot and slot == labels.get(TASK_NAME_LABEL, "").rpartition(".")[0]:
+        return task_id
+    return labels.get(TASK_LABEL, "")
 
 
 def grace_period(labels: Mapping[str, str]) -> float:

@@ -8,12 +8,12 @@ import msgspec
 from swarmpy.model.labels.devices import NOTHING, Request
 from swarmpy.model.labels.lifecycle_hooks import Hook
 from swarmpy.model.messages import AssignedTask, Payload
-from swarmpy.model.objects import DeviceAccess, TaskStatus
+from swarmpy.model.objects import DeviceAccess, Reuse, TaskStatus
 from swarmpy.model.streams.volumes import MarkParams
 from swarmpy.plan.agent.network.endpoints import Connection, LocalNetwork
 from swarmpy.plan.agent.tasks import hostnames, readiness
 from swarmpy.plan.agent.tasks.answers import AwaitAnswer, Observation
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.plan.agent.tasks.container import TASK_LABEL, task_of
 from swarmpy.plan.agent.tasks.listeners import AwaitListeners, Listeners
 from swarmpy.plan.agent.tasks.mounts import Mounts
 from swarmpy.plan.template import NodeContext
@@ -121,11 +121,23 @@ class Container(msgspec.Struct, frozen=True):
     """Whether its process is known not to have been stopped by a signal, the Engine or a shutdown."""
     idle_for: float = 0.0
     """Seconds for which it has used no CPU or disk. Measured only while it may be migrating its data."""
+    name: str = ""
+    finished_at: int = 0
 
     @property
     def task_id(self) -> str:
         """The ID of the container's task, or "" if the label is missing."""
+        return task_of(self.name, self.labels)
+
+    @property
+    def first_task_id(self) -> str:
+        """The ID of the task for which it was created. The paths of its secrets and sockets have that ID."""
         return self.labels.get(TASK_LABEL, "")
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether its task has taken it over from an earlier one."""
+        return self.task_id != self.first_task_id
 
     @property
     def alive(self) -> bool:
@@ -215,6 +227,21 @@ class Create:
 
 
 @dataclass(frozen=True, slots=True)
+class TakeOver:
+    """Give an earlier task's exited container the connections of this task, and then its name."""
+
+    key: str
+    container_id: str
+    name: str
+    connections: tuple[Connection, ...] = ()
+    hostname: hostnames.Lookup | None = None
+    """Where the task's data says which hostname the container must have. The default is the one it has."""
+    log_folders: tuple[str, ...] = ()
+    hooks_passed: int = 0
+    """The `post_start` hooks that have run in the container. As under Compose, a restart repeats none."""
+
+
+@dataclass(frozen=True, slots=True)
 class Start:
     """Start the container. Its `mounts` are set up again, because a reboot empties the tmpfs."""
 
@@ -226,6 +253,9 @@ class Start:
     kept: ImageVolumes = ()
     followed: Followed = NOT_FOLLOWED
     """Both get the files of its image first."""
+    reuse: Reuse | None = None
+    first_task_id: str = ""
+    """Both are set for a container that was taken over."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -307,6 +337,8 @@ class Forget:
     key: str
 
 
-EngineAction = Pull | Create | Start | Stop | Remove | InspectVolumes | StoreHostname | FindDatabases
+EngineAction = (
+    Pull | Create | TakeOver | Start | Stop | Remove | InspectVolumes | StoreHostname | FindDatabases
+)
 Wait = readiness.AwaitPorts | readiness.AwaitCheck | AwaitAnswer | AwaitListeners | RunHook
 Action = Report | EngineAction | Wait | Cancel | Forget

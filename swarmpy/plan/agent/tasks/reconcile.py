@@ -22,11 +22,13 @@ from swarmpy.model.objects import PortStatus, TaskStatus
 from swarmpy.model.specs import network_view, template_view
 from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan.agent.network import private_networks
+from swarmpy.plan.agent.network.endpoints import Connection
 from swarmpy.plan.agent.tasks import (
     answers,
     definitions,
     hostnames,
     image_volumes,
+    in_place,
     layer_databases,
     lifecycle_hooks,
     listeners,
@@ -47,6 +49,7 @@ from swarmpy.plan.agent.tasks.model import (
     Start,
     Stop,
     StoreHostname,
+    TakeOver,
     WorkerState,
 )
 from swarmpy.plan.agent.tasks.mounts import Mounts, build_mounts
@@ -75,7 +78,8 @@ def adopt(assigned: AssignedTask, existing: LocalTask | None) -> LocalTask:
     """Return the local task for a new or changed assignment. States never regress, on either side."""
     if existing is None:
         message = _MESSAGES.get(assigned.state, "")
-        return LocalTask(assigned=assigned, status=TaskStatus(state=assigned.state, message=message))
+        status = TaskStatus(state=assigned.state, message=message, reuse=assigned.reuse)
+        return LocalTask(assigned=assigned, status=status)
     status = existing.status
     if assigned.state > status.state:
         status = msgspec.structs.replace(status, state=assigned.state)
@@ -93,14 +97,17 @@ def must_report_again(assigned: AssignedTask, existing: LocalTask, *, full: bool
 
 
 def after_error(
-    local: LocalTask, action: Pull | Create | Start, error: str, *, missing: bool, conflict: bool
+    local: LocalTask, action: Pull | Create | TakeOver | Start, error: str, *, missing: bool, conflict: bool
 ) -> LocalTask:
     """Return the task after the Engine refused `action`: failed, or set to be prepared again.
 
     Until a container runs, `docker system prune` can remove it and its image, networks and volumes. That is
     not the task's failure, so it is prepared again from the pull and uses no restart attempt. A container
-    that conflicts with itself, because an earlier start was cut short or failed, is recreated once.
+    that conflicts with itself, because an earlier start was cut short or failed, is recreated once. So is one
+    that cannot be taken over.
     """
+    if isinstance(action, TakeOver):
+        return msgspec.structs.replace(local, unstartable_id=action.container_id)
     unstartable_id = action.container_id if isinstance(action, Start) else local.unstartable_id
     if missing and not isinstance(action, Pull) and local.repairs < MAX_REPAIRS:
         return msgspec.structs.replace(
@@ -172,6 +179,8 @@ def _plan_task(
 ) -> tuple[Action, ...]:
     if container is not None and container.state == "removing":
         return ()
+    if container is not None and not local.unassigned:
+        container = in_place.as_planned(local, container)
     if container and not container.alive and (look := image_volumes.inspection(node_state, local, container)):
         return (look,)
     if local.unassigned:
@@ -181,8 +190,9 @@ def _plan_task(
     if local.assigned.desired >= TaskState.SHUTDOWN:
         actions = _plan_shutdown(now, local, container)
         is_replaced = local.assigned.desired is TaskState.SHUTDOWN and not node_state.shutting_down
-        if is_replaced and isinstance(actions[0], Report):  # after the report, so that no successor waits
-            actions += layer_databases.search(local, container)
+        has_ended = any(isinstance(action, Report) for action in actions)
+        if is_replaced and has_ended and not in_place.has_successor(node_state, local):
+            actions += layer_databases.search(local, container)  # after the report: no successor waits
         return actions
     if node_state.shutting_down and not (container and container.alive):
         return _plan_host_shutdown(now, local, container)
@@ -206,7 +216,8 @@ def _plan_wanted(
 ) -> tuple[Action, ...]:
     violation = policy_violation(_device_request(local), node_state.devices)
     if local.engine_error or (violation and (container is None or container.state == "created")):
-        return (_report_error(now, local, local.engine_error or violation),)
+        inherited = container if container and container.is_inherited else None  # the next task looks for it
+        return (_report_error(now, local, local.engine_error or violation, inherited),)
     if container is None:
         return _plan_missing(now, node_state, local)
     if storing := _store_hostname(local, container):
@@ -279,7 +290,10 @@ def _plan_shutdown(now: int, local: LocalTask, container: Container | None) -> t
         return (_stop(local, container),)
     if container is not None and container.state == "created":
         # The Engine may still act on an unrecorded start request from a daemon that has since died.
-        return (Remove(local.id, container.id),)
+        if not container.is_inherited:
+            return (Remove(local.id, container.id),)
+        if container.maybe_starting:
+            return ()
     status = _next_status(now, local, TaskState.SHUTDOWN, "shutdown", container)
     return (Report(local.id, status),)
 
@@ -319,6 +333,7 @@ def _next_status(
         message=message,
         err=err,
         container_id=container.id,
+        reuse=in_place.reuse_to_report(now, local, container),
         hostname=_kept_hostname(local, container) or old.hostname,
         pid=container.pid if container.alive else 0,
         exit_code=container.exit_code if ended else 0,
@@ -412,6 +427,8 @@ def _plan_missing(now: int, node_state: WorkerState, local: LocalTask) -> tuple[
     except ValueError as error:
         rejected = _next_status(now, local, TaskState.REJECTED, "preparing", None, str(error))
         return (*reports, Report(local.id, rejected))
+    if offer := in_place.offer(now, node_state, local):
+        return (*reports, *_plan_takeover(now, local, offer, body, connections))
     task = local.assigned
     devices = _device_request(local)
     if not local.prepared:
@@ -437,6 +454,27 @@ def _plan_missing(now: int, node_state: WorkerState, local: LocalTask) -> tuple[
         log_folders(template_view(task.template).container),
     )
     return (*reports, create)
+
+
+def _plan_takeover(
+    now: int,
+    local: LocalTask,
+    offer: in_place.Offer,
+    body: Mapping[str, object],
+    connections: tuple[Connection, ...],
+) -> tuple[Action, ...]:
+    """Take the container over once the task may start. It needs no pull, so no registry either."""
+    task = local.assigned
+    if task.desired < TaskState.RUNNING and local.status.state < TaskState.READY:
+        return (Report(local.id, _next_status(now, local, TaskState.READY, "prepared", None)),)
+    if task.desired < TaskState.RUNNING or not offer.is_free:
+        return ()
+    lookup = hostnames.lookup(task, body)
+    if lookup is not None:
+        lookup = hostnames.Lookup(lookup.sources, hostnames.record_of(task, offer.container.hostname))
+    folders = log_folders(template_view(task.template).container)
+    hooks = offer.owner.hooks_passed
+    return (TakeOver(local.id, offer.container.id, task.name, connections, lookup, folders, hooks),)
 
 
 def _has_payloads(node_state: WorkerState, local: LocalTask) -> bool:
@@ -474,6 +512,8 @@ def _plan_created(
     if state >= TaskState.RUNNING:
         return (_report_error(now, local, f"the container {container.id} was replaced", container),)
     if container.id == local.unstartable_id or not _is_connected(local, node_state, container):
+        if container.is_inherited:  # it has run, so its volumes may have data
+            return (image_volumes.removal(now, local, msgspec.structs.replace(container, state="exited")),)
         return (Remove(local.id, container.id),)  # e.g. the daemon died between create and connect
     if local.assigned.desired < TaskState.RUNNING:
         ready = _next_status(now, local, TaskState.READY, "prepared", container)
@@ -488,7 +528,9 @@ def _plan_created(
     except ValueError as error:
         return (_report_error(now, local, str(error), container),)
     kept, followed = image_volumes.kept_volumes(local), image_volumes.followed_volumes(node_state, local)
-    start = Start(local.id, container.id, mounts, local.assigned.marks, kept, followed)
+    reuse = in_place.reuse_to_report(now, local, container)
+    first = container.first_task_id if reuse else ""
+    start = Start(local.id, container.id, mounts, local.assigned.marks, kept, followed, reuse, first)
     if state >= TaskState.STARTING:
         return (start,)
     return Report(local.id, _next_status(now, local, TaskState.STARTING, "starting", container)), start
@@ -508,7 +550,7 @@ def _is_leaving(node_state: WorkerState, container: Container, volumes: tuple[st
     ):
         return False
     may_start = container.maybe_starting or container.task_id in node_state.in_flight
-    return container.alive or (container.state == "created" and may_start)
+    return container.alive or (in_place.as_planned(owner, container).state == "created" and may_start)
 
 
 def _plan_alive(

@@ -1,0 +1,137 @@
+"""The node's decisions about restarts in place. The leader's are in plan/orchestrator/in_place.py.
+
+A task takes over its predecessor's exited container by connecting it with its own addresses, and renaming it.
+Labels cannot change, so the name says whose it is (see `container.task_of`). Until it starts again, the
+container is planned like a new one. The task's status records when it last exited, which tells whether it has
+run since, also after a restart of the daemon.
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from swarmpy.model.lifecycle import TERMINAL, TaskState
+from swarmpy.model.objects import Reuse
+from swarmpy.model.specs import SECOND, template_view
+from swarmpy.plan.agent.tasks.container import template_context
+from swarmpy.plan.agent.tasks.model import Container, LocalTask, WorkerState
+from swarmpy.plan.template import expand_container, has_templates
+
+STOP_TIMEOUT = 30 * SECOND
+"""How long beyond its grace period a task waits for the container that it is to take over."""
+
+
+class Offer(NamedTuple):
+    """A container that a task can take over, and the task that has it."""
+
+    container: Container
+    owner: LocalTask
+    is_free: bool
+    """Whether the container has exited, and its owner is done with it."""
+
+
+def offer(now: int, node_state: WorkerState, local: LocalTask) -> Offer | None:
+    """Return the container that a task without one is to take over. With None, it gets a new one."""
+    if local.unstartable_id:
+        return None
+    for key in local.assigned.predecessors:
+        owner = node_state.tasks.get(key)
+        container = next((one for one in node_state.containers if one.task_id == key), None)
+        if owner is None or container is None:
+            continue
+        if not _is_usable(owner, container) or not _is_interchangeable(node_state, owner, local):
+            return None
+        if container.alive or awaits_start(owner, container):
+            return Offer(container, owner, is_free=False) if _may_wait(now, owner, local) else None
+        return Offer(container, owner, owner.status.state in TERMINAL and key not in node_state.in_flight)
+    return None
+
+
+def _is_usable(owner: LocalTask, container: Container) -> bool:
+    """A container with an error has failed to start, and Engine 29 would run it without its networks."""
+    is_being_removed = owner.unassigned or owner.assigned.desired is TaskState.REMOVE
+    return (container.alive or container.state == "exited") and not (container.error or is_being_removed)
+
+
+def _is_interchangeable(node_state: WorkerState, old: LocalTask, new: LocalTask) -> bool:
+    """Compare what two tasks with one spec can differ in: their GPUs, and the values of placeholders."""
+    if old.assigned.generic != new.assigned.generic:
+        return False
+    spec = template_view(new.assigned.template).container
+    if not has_templates(spec):
+        return True
+    try:
+        before, after = (
+            expand_container(spec, template_context(one.assigned, node_state.node)) for one in (old, new)
+        )
+    except ValueError:
+        return False
+    return before == after
+
+
+def _may_wait(now: int, owner: LocalTask, local: LocalTask) -> bool:
+    """Return whether to wait for a container that has not ended. The two tasks may be meant to overlap."""
+    if local.assigned.desired < TaskState.RUNNING:
+        return True
+    if max(owner.assigned.desired, owner.status.state) <= TaskState.RUNNING and not owner.stop_reason:
+        return False
+    timeout = template_view(owner.assigned.template).container.stop_time + STOP_TIMEOUT
+    return local.status.state < TaskState.PREPARING or now < local.status.at + timeout
+
+
+def has_successor(node_state: WorkerState, local: LocalTask) -> bool:
+    """Return whether another task is to take over this one's container."""
+    return any(local.id in other.assigned.predecessors for other in node_state.tasks.values())
+
+
+def awaits_start(local: LocalTask | None, container: Container) -> bool:
+    """Return whether the task has taken the container over, and has yet to start it."""
+    if local is None or local.status.state > TaskState.STARTING:
+        return False
+    if container.state != "exited" or not container.is_inherited:
+        return False
+    reuse = local.status.reuse
+    if reuse is None or reuse.container_id != container.id:
+        return local.status.state < TaskState.STARTING
+    return reuse.finished_at == container.finished_at
+
+
+def as_planned(local: LocalTask | None, container: Container) -> Container:
+    """Return the container without its predecessor's run, if the task has yet to start it."""
+    if not awaits_start(local, container):
+        return container
+    return replace(container, state="created", exit_code=0, oom_killed=False)
+
+
+def reuse_to_report(now: int, local: LocalTask, container: Container) -> Reuse | None:
+    """Return `TaskStatus.reuse` for a task with this container."""
+    known = local.status.reuse
+    if known is not None and known.container_id == container.id:
+        return known
+    if not container.is_inherited:
+        return None
+    if container.state == "created":
+        return Reuse(container.id, max(now, container.finished_at + 1), container.finished_at)
+    return Reuse(container.id, container.started_at or now, 0)  # the record was lost
+
+
+class Run(NamedTuple):
+    """The part of a container's life, and so of its log, that belongs to one task."""
+
+    task_id: str
+    since: int
+    """By the node's clock (ns); 0 for the first."""
+    until: int = 0
+    """When the next one begins; 0 for the last."""
+
+
+def runs(tasks: Mapping[str, LocalTask], container_id: str, first_task_id: str) -> list[Run]:
+    """Return a container's runs, as far as their tasks are known, oldest first."""
+    reuses = ((local.status.reuse, key) for key, local in tasks.items())
+    later = sorted(
+        (reuse.since, key) for reuse, key in reuses if reuse and reuse.container_id == container_id
+    )
+    starts = [(0, first_task_id), *later]
+    ends = [since for since, _ in starts[1:]]
+    return [Run(key, since, until) for (since, key), until in zip(starts, [*ends, 0], strict=True)]
