@@ -535,6 +535,28 @@ def test_logs_since_and_timestamps(house: EngineHarness) -> None:
     house.run(scenario)
 
 
+def test_exited_container_starts_again_under_another_name(house: EngineHarness) -> None:
+    async def scenario(engine: Engine) -> None:
+        key = await launch(engine, house, "talker")
+        await until(lambda: _has_lines(engine, key, 3))
+        await engine.stop(key, 0)
+        before = await engine.inspect(key)
+        await engine.rename(key, f"{before.name}-again")
+        assert [one.name for one in await engine.containers([]) if one.id == key] == [f"{before.name}-again"]
+        assert (await engine.inspect(key)).finished_at == before.finished_at > 0
+        await engine.start(key)
+        await until(lambda: _has_lines(engine, key, 6))
+        assert len(await read(engine, key, until=before.finished_at + 1)) == 3
+        assert len(await read(engine, key, since=before.finished_at + 1)) == 3
+        await engine.stop(key, 0)
+        assert (await engine.inspect(key)).finished_at > before.finished_at
+        with pytest.raises(EngineError) as refused:
+            await engine.rename("0" * 64, "other")
+        assert refused.value.missing
+
+    house.run(scenario)
+
+
 def test_followed_logs_end_with_the_container(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, "talker")

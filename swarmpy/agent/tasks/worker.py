@@ -302,8 +302,9 @@ class Worker:
         self.save_soon()
 
     def record_refusal(self, first_task_id: str, call: str) -> None:
-        """Report a call that a task's Docker socket has refused, if it is among the first. The socket is known
-        by the task for which its container was created.
+        """Report a call that a task's Docker socket has refused, if it is among the first.
+
+        The socket is known by the task for which its container was created.
         """
         owners = (one.task_id for one in self._containers or () if one.first_task_id == first_task_id)
         key = next(owners, first_task_id)

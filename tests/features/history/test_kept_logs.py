@@ -341,3 +341,20 @@ async def test_the_inventory_leaves_out_what_is_about_to_be_copied_or_to_expire(
         node.clock.time += later
     holdings = [one for hour in (await node.logs.inventory()).values() for one in hour]
     assert [(one.node, one.lines, one.services) for one in holdings] == [("n", 2, {"web"})]
+
+
+@pytest.mark.parametrize("is_read_late", [False, True])
+async def test_lines_of_a_container_that_is_restarted_in_place_stay_with_their_task(node, is_read_late):
+    node.print("web.1", "first")
+    await node.logs.hold(str(node.root), node.containers)
+    for task in ("web.2", "web.3"):
+        if not is_read_late:
+            await node.record()
+        node.containers["web.1"] = replace(node.containers["web.1"], task=task, started=node.clock.time + 1)
+        await node.logs.hold(str(node.root), node.containers)
+        node.print("web.1", task)
+        await node.logs.close()
+    await node.record()
+    assert await node.search() == ["first", "web.2", "web.3"]
+    assert sorted(node.survey.complete) == ["web.1", "web.2", "web.3"]
+    assert [await node.search(f"web.{number}") for number in (1, 2, 3)] == [["first"], ["web.2"], ["web.3"]]
