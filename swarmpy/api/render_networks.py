@@ -112,7 +112,7 @@ def services(state: ClusterState, item: Network) -> Json:
                 {
                     "Name": endpoint.name,
                     "EndpointID": endpoint.id,
-                    "EndpointIP": endpoint.addresses[0],
+                    "EndpointIP": next(iter(endpoint.addresses), ""),
                     "Info": {"Host IP": endpoint.vtep},
                 }
                 for endpoint in table.endpoints

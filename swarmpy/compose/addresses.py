@@ -1,52 +1,46 @@
-"""Fixed addresses of services, which the cluster does not assign: a note, or an error if they are used."""
+"""`ipv4_address` and `ipv6_address`: driver options of an attachment, and a label that reserves them."""
 
-import re
 from collections.abc import Iterator
-from typing import Any
 
-from swarmpy.compose import keys
-from swarmpy.compose.errors import ComposeError, message
+from swarmpy.compose.errors import ComposeError
 from swarmpy.compose.project import Project
 from swarmpy.compose.readers import Section
+from swarmpy.model.network import fixed
 
-_KEYS = ("ipv4_address", "ipv6_address")
 _LAN_DRIVERS = ("macvlan", "ipvlan")
 
 
-def check(project: Project, warnings: list[str]) -> None:
-    """Note each fixed address as a warning, or as a problem if the application depends on it."""
-    model = project.model
+def options(attachment: Section) -> dict[str, str]:
+    """Return the driver options that give a service its addresses on one network."""
+    return {option: attachment[key] for key, option in fixed.COMPOSE_KEYS.items() if attachment.get(key)}
+
+
+def network_labels(project: Project, network: str) -> dict[str, str]:
+    """Return the label that keeps a new network's fixed addresses free until their services are created.
+
+    That may be in a later deployment, as for a service behind a profile.
+    """
+    services = (*project.model["services"].values(), *project.inactive)
+    attachments = (service.get("networks", {}).get(network) for service in services)
+    found = {address for one in attachments if one for address in fixed.addresses(options(one))}
+    return {fixed.RESERVED_LABEL: ",".join(sorted(found))} if found else {}
+
+
+def check(project: Project) -> None:
+    """Note a problem for each address on a LAN, where the nodes' Engines assign them."""
+    for error in _refusals(project.model):
+        project.problems.add(error)
+
+
+def _refusals(model: Section) -> Iterator[ComposeError]:
     for name, service in model["services"].items():
         for network, attachment in service.get("networks", {}).items():
-            for key in (key for key in _KEYS if attachment.get(key)):
-                path = f"services.{name}.networks.{network}.{key}"
-                reason = keys.TABLE["services.networks"][key].text
-                if use := _use(model, network, attachment[key]):
-                    text = f"{path} is not supported: {reason}, and {use}, and remove the key"
-                    project.problems.add(ComposeError(attachment.at(key), text))
-                else:
-                    warnings.append(message(attachment.at(key), f"{path} is ignored: {reason}"))
-
-
-def _use(model: Section, network: str, address: str) -> str:
-    """Return what depends on the address and what to do about that, or ""."""
-    if model.get("networks", {}).get(network, {}).get("driver") in _LAN_DRIVERS:
-        return "other machines reach the service by this one. Publish its ports instead"
-    rest = r"(?![0-9a-f:])" if ":" in address else r"(?![0-9]|\.[0-9])"
-    pattern = re.compile(rf"(?<![\w.]){re.escape(address)}{rest}")
-    for kind in ("services", "configs"):
-        for name, definition in model.get(kind, {}).items():
-            for key, value in definition.items():
-                if key != "networks" and any(map(pattern.search, _texts(value))):
-                    return f"{kind}.{name}.{key} uses this one. Use the service's name or the subnet there"
-    return ""
-
-
-def _texts(value: Any) -> Iterator[str]:
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, dict):
-        yield from _texts(list(value.values()))
-    elif isinstance(value, list):
-        for item in value:
-            yield from _texts(item)
+            driver = model.get("networks", {}).get(network, {}).get("driver")
+            for key in fixed.COMPOSE_KEYS:
+                if driver in _LAN_DRIVERS and attachment.get(key):
+                    yield ComposeError(
+                        attachment.at(key),
+                        f"services.{name}.networks.{network}.{key} is not supported with the driver "
+                        f"{driver}, because each node assigns such addresses: publish the service's ports "
+                        "instead, and remove the key",
+                    )

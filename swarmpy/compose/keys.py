@@ -130,9 +130,8 @@ TABLE: dict[str, dict[str, Key]] = {
     "services.healthcheck": _applied("test disable retries interval timeout start_period start_interval"),
     "services.logging": _applied("driver options"),
     "services.networks": {
-        **_applied("aliases driver_opts use_service_name_alias"),
-        # compose/addresses.py refuses the first two where the application depends on them.
-        **_skipped("ipv4_address ipv6_address link_local_ips mac_address", _ASSIGNED),
+        **_applied("aliases driver_opts use_service_name_alias ipv4_address ipv6_address"),
+        **_skipped("link_local_ips mac_address", _ASSIGNED),
         **_skipped("priority gw_priority interface_name", "the node orders and names the interfaces"),
     },
     "services.ports": _applied("target published protocol mode host_ip") | _local("name app_protocol"),

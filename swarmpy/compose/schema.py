@@ -170,7 +170,7 @@ _attachment = record(
         "aliases": _strings,
         "driver_opts": pairs(),
         "use_service_name_alias": boolean,
-        **dict.fromkeys(("ipv4_address", "ipv6_address"), lenient(string)),
+        **dict.fromkeys(("ipv4_address", "ipv6_address"), string),
     },
 )
 

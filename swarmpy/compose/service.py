@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from swarmpy.compose import canary, container_labels, dependencies, devices, replication, routes
+from swarmpy.compose import addresses, canary, container_labels, dependencies, devices, replication, routes
 from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, IMAGE_LABEL, Scope, is_external, omit_empty, omit_none
@@ -226,9 +226,8 @@ def _attachments(name: str, service: Section, scope: Scope) -> list[Json]:
         needs_alias = target not in PREDEFINED_NETWORKS and scope.service_name(name) != name
         needs_alias &= attachment.get("use_service_name_alias", True)
         aliases = [*attachment.get("aliases", ()), *([name] if needs_alias else [])]
-        result.append(
-            omit_empty(Target=target, Aliases=aliases, DriverOpts=dict(attachment.get("driver_opts", {})))
-        )
+        options = dict(attachment.get("driver_opts", {})) | addresses.options(attachment)
+        result.append(omit_empty(Target=target, Aliases=aliases, DriverOpts=options))
     return sorted(result, key=lambda item: item.get("Target", ""))
 
 

@@ -60,7 +60,7 @@ def convert(project: Project, namespace: str, routed: Collection[str] = ()) -> S
             networks.setdefault(key, scope.definition("networks", key, attachment.where))
     for copied in routes.copies(project.model["services"], routed):
         project.problems.add(copied)
-    addresses.check(project, stack.warnings)
+    addresses.check(project)
     specs = dict(zip(project.model["services"], stack.services, strict=True))
     stack.optional = optional.convert(project, scope, specs, stack.warnings)
     for kind, bodies, definitions in (
@@ -74,7 +74,8 @@ def convert(project: Project, namespace: str, routed: Collection[str] = ()) -> S
             first = stack.locations.setdefault(f"{kind}/{name}", definition.where)
             if is_external(definition):
                 continue
-            body = {"Name": name, "Labels": scope.labels(definition)}
+            reserved = addresses.network_labels(project, key) if kind == "network" else {}
+            body = {"Name": name, "Labels": scope.labels(definition) | reserved}
             try:
                 body |= (
                     _network(definition) if kind == "network" else _payload(kind, key, definition, project)

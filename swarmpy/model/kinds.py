@@ -11,6 +11,7 @@ from typing import Any
 
 from swarmpy.model.labels import TEMPORARY_LABEL, dependencies
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.network import fixed
 from swarmpy.model.objects import (
     Action,
     Address,
@@ -42,7 +43,7 @@ from swarmpy.model.objects import (
     User,
     Volume,
 )
-from swarmpy.model.specs import TaskTemplate
+from swarmpy.model.specs import TaskTemplate, service_view
 from swarmpy.model.status_text import is_memory_kill
 
 Reference = tuple[str, str]
@@ -128,6 +129,12 @@ def _by_requirement(item: Service) -> tuple[str, ...]:
     return dependencies.required(item.view.labels)
 
 
+def _by_fixed_address(item: Service) -> tuple[str, ...]:
+    texts = filter(fixed.may_occur_in, (item.spec, item.requested.spec, item.previous_spec))
+    attachments = (one for text in texts for one in service_view(text).task_template.networks)
+    return tuple(sorted({one.target for one in attachments if fixed.addresses(one.driver_opts)}))
+
+
 def _by_canary_state(item: Service) -> tuple[str, ...]:
     if not item.canary:
         return ()
@@ -144,6 +151,7 @@ SERVICE: Kind[Service] = Kind(
     indexes={
         NAME_INDEX: _by_name,
         "network": lambda item: tuple(vip.network_id for vip in item.vips),
+        "fixed": _by_fixed_address,
         "held": lambda item: ("",) if item.held else (),
         "halted": lambda item: ("",) if item.halted_by else (),
         "requires": _by_requirement,

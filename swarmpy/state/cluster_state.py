@@ -166,6 +166,11 @@ class ClusterState:
         """Return the services with a VIP on a network, as a shared map (see `task_map_of`)."""
         return self.indexes["service", "network"].get(network_id)
 
+    def services_with_fixed_addresses(self, network_id: str) -> list[Service]:
+        """Return the services whose current, held or previous spec has one on a network, sorted by ID."""
+        rows = self.indexes["service", "fixed"].get(network_id)
+        return sorted(rows.values(), key=lambda service: service.id) if rows else []
+
     def halted_services(self) -> list[Service]:
         """Return the services whose tasks stay stopped for a rollback, sorted by ID."""
         return sorted(self.indexes["service", "halted"].get("", {}).values(), key=lambda service: service.id)

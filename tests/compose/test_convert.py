@@ -168,7 +168,7 @@ def test_size_limits(kind: str, limit: int) -> None:
 
 @pytest.mark.parametrize("key", ["container_name: a b", "platform: windows", "links: [b]", "external_links: [b:c]", "ipc: other",
     "network_mode: other", "tmpfs: run", "depends_on: [b]",
-    "networks: {default: {ipv4_address: 10.0.0.2}}", "volumes: ['/a:/a:Z']", "cpu_count: 2"])  # fmt: skip
+    "networks: {default: {link_local_ips: [169.254.0.2]}}", "volumes: ['/a:/a:Z']", "cpu_count: 2"])  # fmt: skip
 def test_keys_without_effect_are_warnings(key: str) -> None:
     (warning,) = stack_of(service(key)).warnings
     assert warning.startswith("compose.yaml:4: ")

@@ -110,24 +110,23 @@ def test_a_refused_key_counts_only_in_a_selected_service(body):
     assert stack_of(service(f"{body}\nprofiles: [local]") + "  b: {image: i}").warnings == []
 
 
-@pytest.mark.parametrize(
-    ("other", "network", "error"),
-    [
-        ("environment: [DNS=172.20.0.2#53]", "{}", "services.b.environment uses this one"),
-        ("dns: 172.20.0.2", "{}", "services.b.dns uses this one"),
-        ("user: a", "{driver: macvlan}", "other machines reach the service"),
-        ("environment: [A=172.20.0.25, B=172.20.0.0/24]", "{}", ""),
-    ],
-)
-def test_a_fixed_address_is_refused_only_if_something_depends_on_it(other, network, error):
-    text = service("networks: {n: {ipv4_address: 172.20.0.2}}")
-    text += f"  b:\n    image: i\n    {other}\nnetworks: {{n: {network}}}"
-    if error:
-        with pytest.raises(ComposeError, match=error):
-            stack_of(text)
-    else:
-        [warning] = stack_of(text).warnings
-        assert "ipv4_address is ignored" in warning
+def test_fixed_addresses_become_options_and_are_reserved_in_their_network():
+    text = service(
+        "networks: {n: {ipv4_address: 172.20.0.2, ipv6_address: 'FD00::2'}, m: {ipv4_address: ''}}"
+    )
+    text += "  b: {image: i, profiles: [later], networks: {n: {ipv4_address: 172.20.0.3}}}\n"
+    stack = stack_of(text + "networks: {n: {}, m: {}}")
+    m, n = stack.services[0]["TaskTemplate"]["Networks"]
+    assert n["DriverOpts"] == {"io.swarmpy.ipv4-address": "172.20.0.2", "io.swarmpy.ipv6-address": "FD00::2"}
+    assert ("DriverOpts" in m, stack.warnings) == (False, [])
+    reserved = [one["Labels"].get("io.swarmpy.reserved-addresses") for one in stack.networks]
+    assert reserved == [None, "172.20.0.2,172.20.0.3,fd00::2"]
+
+
+def test_a_fixed_address_on_a_lan_is_refused():
+    text = service("networks: {n: {ipv4_address: 192.168.1.2}}") + "networks: {n: {driver: macvlan}}"
+    with pytest.raises(ComposeError, match="not supported with the driver macvlan"):
+        stack_of(text)
 
 
 RESERVED = "deploy: {resources: {reservations: {devices: [%s]}}}"

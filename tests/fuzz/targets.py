@@ -137,7 +137,7 @@ from swarmpy.model.labels import (
 from swarmpy.model.labels import cron as schedule
 from swarmpy.model.labels import history as history_labels
 from swarmpy.model.labels.volumes import FROM_LABEL, parse_leave, parse_lenders
-from swarmpy.model.network import tunnels
+from swarmpy.model.network import fixed, tunnels
 from swarmpy.model.objects import Blob, Cluster, Image, Repository, StackSettings
 from swarmpy.model.route_probes import GRPC_HEALTH_PATH, Probe
 from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig
@@ -1356,6 +1356,13 @@ def hooks_and_engine_options(text: str) -> None:
         assert "\0" not in "".join((*hook.command, hook.user))
     for option in engine_options.options_of({one.label: text for one in engine_options.OPTIONS}):
         assert option.reaches_node(text) or text != "host" or option.key == "domainname"
+
+
+@target(_joined("10.9.0", ".", "2", "256", "FD09", ":", "::", "%eth0", "/24", ",", " ", "\0"))
+def fixed_addresses(text: str) -> None:
+    for address in fixed.reserved({fixed.RESERVED_LABEL: text}):
+        assert fixed.addresses({fixed.IPV4_OPTION: address}) == (address,)
+        assert re.fullmatch(r"[0-9a-f.:]+", address)
 
 
 @target(st.lists(st.text(max_size=8), max_size=5))

@@ -12,8 +12,8 @@ from swarmpy.adapters.overlay.addresses import mac_bytes, mac_text, pack_ip, unp
 NEWNEIGH, DELNEIGH, GETNEIGH = 28, 29, 30
 _NDMSG = struct.Struct("=BBHiHBB")
 _BRIDGE = 7
-_PERMANENT = 0x80
-_SELF = 2
+_STATIC, _PERMANENT = 0x40, 0x80
+_SELF, _MASTER, _STICKY = 0x02, 0x04, 0x40
 _DST, _LLADDR = 1, 2
 
 
@@ -39,6 +39,16 @@ def set_fdb_entry(index: int, mac: str, vtep: str) -> Message:
     head = _NDMSG.pack(_BRIDGE, 0, 0, index, _PERMANENT, _SELF, 0)
     body = head + attribute(_LLADDR, mac_bytes(mac)) + attribute(_DST, pack_ip(vtep)[1])
     return Message(NEWNEIGH, CREATE | REPLACE, body)
+
+
+def pin_to_port(index: int, mac: str) -> Message:
+    """Build a request that makes a port's bridge send frames for `mac` to it, whatever the bridge learns.
+
+    The MAC of a fixed address moves between nodes. The bridge may have learnt it on the VXLAN device, and
+    would learn it there again from a lost node's task. The entry is deleted with the port.
+    """
+    head = _NDMSG.pack(_BRIDGE, 0, 0, index, _STATIC, _MASTER | _STICKY, 0)
+    return Message(NEWNEIGH, CREATE | REPLACE, head + attribute(_LLADDR, mac_bytes(mac)))
 
 
 def delete_fdb_entry(index: int, mac: str) -> Message:

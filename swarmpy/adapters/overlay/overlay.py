@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from swarmpy.adapters.linux import netns
 from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.adapters.linux.netns import NETNS_DIR, PROCESS_NETNS, NetnsManager, NetnsWorker
-from swarmpy.adapters.overlay import errors, links, namespace_state, naming, reconcile
+from swarmpy.adapters.overlay import errors, fdb, links, namespace_state, naming, reconcile
 from swarmpy.adapters.overlay.errors import wrap_errors
 from swarmpy.adapters.overlay.naming import BRIDGE, LOOPBACK, VXLAN, container_end_name, port_name
 from swarmpy.adapters.overlay.reconcile import LinkReconciler
@@ -204,6 +204,8 @@ class KernelOverlay:
                         links.set_link(port, alias=alias),
                     ]
                 )
+                if created := links.device(netlink, port):
+                    netlink.execute([fdb.pin_to_port(created.index, plug.mac)])
                 self._on_step("plug-free-end")
                 host.execute([links.set_link(peer, alias=alias)])
         return peer

@@ -5,6 +5,7 @@ from ipaddress import ip_network
 from swarmpy.compose.export.source import Json, dig
 from swarmpy.compose.scope import omit_empty
 from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.network import fixed
 
 _VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 
@@ -22,6 +23,7 @@ def subnets(network: Json) -> list[str]:
 def definition(network: Json) -> Json | None:
     """Return the network in a stack file, or None if that cannot express it."""
     labels = {key: value for key, value in (network.get("Labels") or {}).items() if key != NAMESPACE_LABEL}
+    labels.pop(fixed.RESERVED_LABEL, None)  # a deployment derives it from the services
     if (
         network.get("Driver") != "overlay"
         or _flags_beyond_compose(network)

@@ -10,6 +10,7 @@ from swarmpy.compose.export.source import Json, Source, dig
 from swarmpy.compose.export.values import compact, cpus, duration, size
 from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, IMAGE_LABEL, NAME_KEY, omit_empty
 from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.network import fixed
 
 _SECOND = 10**9
 _PUSHED_LABEL, _PUSHED_REPOSITORY = "io.swarmpy.image", "swarmpy.invalid/pushed"
@@ -180,7 +181,9 @@ def _networks(
     for attachment in attachments:
         aliases = [alias for alias in attachment.take("Aliases") or () if alias != implied_alias]
         network = definitions.refer("networks", source.network_name(attachment.take("Target")))
-        networks[network] = compact(aliases=aliases, driver_opts=attachment.pairs("DriverOpts"))
+        options = attachment.pairs("DriverOpts")
+        addresses = {key: options.pop(option, None) for key, option in fixed.COMPOSE_KEYS.items()}
+        networks[network] = compact(aliases=aliases, driver_opts=options, **addresses)
     if not networks:
         return {DEFAULT_NETWORK_KEY: False}
     if any(networks.values()):

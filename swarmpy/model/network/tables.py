@@ -6,11 +6,13 @@ described as CIDR.
 """
 
 import hashlib
+from collections.abc import Mapping
 from operator import attrgetter
 
 import msgspec
 
 from swarmpy.model import codec
+from swarmpy.model.network import fixed
 from swarmpy.model.network.keys import NetworkKey
 
 _ID = attrgetter("id")
@@ -38,6 +40,7 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     """Underlay address of the VXLAN endpoint that receives its frames."""
     mac: str
     addresses: tuple[str, ...]
+    """Empty while another task is reached at its fixed address."""
     aliases: tuple[str, ...] = ()
     serving: bool = False
     """Whether it should receive traffic: running, healthy, desired to run, and on a responsive node."""
@@ -271,7 +274,16 @@ def digest(table: NetworkTable) -> str:
 def derive_mac(*parts: str) -> str:
     """Derive a locally administered unicast MAC address from `parts`.
 
-    Never derive it from an IP address: a reallocated address must not match stale neighbor entries.
+    Never derive it from an allocated IP address, whose next owner must not match stale neighbor entries.
     """
     raw = hashlib.blake2b("\x00".join(parts).encode(), digest_size=5).digest()
     return "02:" + raw.hex(":")
+
+
+def attachment_mac(owner: str, network_id: str, options: Mapping[str, str]) -> str:
+    """Return the MAC address of a task or container on a network, given its driver options.
+
+    That of a fixed address moves with it, so the neighbor caches of its clients stay valid.
+    """
+    addresses = fixed.addresses(options)
+    return derive_mac(addresses[0] if addresses else owner, network_id)

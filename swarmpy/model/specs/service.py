@@ -197,12 +197,13 @@ class ServiceSpec(Spec, frozen=True):
         return TEMPORARY_LABEL in self.labels and self.mode.api_name == "replicated" and not self.replicas
 
     def may_be_exclusive(self, shared: Collection[str]) -> bool:
-        """Return whether a task has files, devices or a host port that it may be unable to share."""
+        """Return whether a task may be unable to share its files, devices, host port or address."""
         container = self.task_template.container
         return (
             bool(self.private_mounts(shared))
             or not FLAGS.keys().isdisjoint(container.labels)
             or any(port.publish_mode == "host" for port in self.ports)
+            or self.task_template.has_fixed_address
         )
 
     @property

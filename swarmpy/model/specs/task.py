@@ -6,6 +6,7 @@ import msgspec
 
 from swarmpy.model.specs.base import SECOND, Int64, Spec, UInt64, view
 from swarmpy.model.specs.container import ContainerSpec, LogDriver
+lazy from swarmpy.model.network import fixed
 
 
 class Limits(Spec, frozen=True):
@@ -116,6 +117,11 @@ class TaskTemplate(Spec, frozen=True):
     def container(self) -> ContainerSpec:
         """The container spec, or an empty one if the template has none."""
         return self.container_spec or ContainerSpec()
+
+    @property
+    def has_fixed_address(self) -> bool:
+        """Whether its tasks have the same address on some network, so that only one can run at a time."""
+        return any(fixed.addresses(one.driver_opts) for one in self.networks if one.driver_opts)
 
 
 def template_view(text: str) -> TaskTemplate:

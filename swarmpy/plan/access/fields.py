@@ -30,6 +30,7 @@ from swarmpy.model.labels.replication import declared_sizes
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.labels.volumes import DISPOSABLE_LABEL, FROM_LABEL, parse_lenders
 from swarmpy.model.lifecycle import Role
+from swarmpy.model.network import fixed
 from swarmpy.model.specs import base, container, files, network, service, task
 from swarmpy.plan import api_socket
 from swarmpy.plan.access.names import contested
@@ -226,6 +227,7 @@ LABELS: dict[str, Rule] = {
     **{label: partial(_hooks, label) for label in lifecycle_hooks.LABELS},
     **{option.label: partial(_engine_option, option) for option in engine_options.OPTIONS},
     dependencies.OPTIONAL_LABEL: free,
+    fixed.SKIPPED_LABEL: free,
     **_prefixed(free, "docker-socket", "image", "image.platforms"),  # checked with the mount or the image
     **_prefixed(free, "default.docker-socket", "default.schedule-timezone"),  # the first with the mount
     **_prefixed(free, "default.socket-refusals"),
@@ -250,6 +252,8 @@ def _labels(subject: Subject, struct: Any) -> Iterator[Need]:
     for key, value in labels.items():
         found: Iterable[Grant | Need] = ()
         if key in VOLUME_LABELS and isinstance(struct, container.VolumeOptions):
+            continue
+        if key == fixed.RESERVED_LABEL and isinstance(struct, network.NetworkSpec):
             continue
         if on_service and key in LABELS:
             found = LABELS[key](subject, labels)
@@ -415,6 +419,9 @@ def _endpoint_options(subject: Subject, attachment: task.NetworkAttachment) -> I
         if key == ENDPOINT_SYSCTLS:
             for name, _, text in (entry.partition("=") for entry in value.split(",")):
                 yield Need("", Grant("sysctl", name), text)
+        elif key in fixed.OPTIONS:  # on a shared network, others may trust the address or send to it
+            if found and stack_of(found) != subject.owner.stack and (address := fixed.parse(value)):
+                yield Grant("subnet", f"{address}/{128 if ':' in address else 32}")
         elif key not in FREE_ENDPOINT_OPTIONS:
             yield Grant("network-driver", (found.view.driver if found else "") or "overlay")
 

@@ -20,6 +20,7 @@ from swarmpy.model.labels import (
 from swarmpy.model.labels.registry import LABELS, PREFIX
 from swarmpy.model.labels.volumes import FROM_LABEL
 from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
+from swarmpy.model.network import fixed
 from swarmpy.model.objects import Service
 from swarmpy.plan import api_socket
 from swarmpy.plan.admission import default_labels
@@ -39,6 +40,7 @@ KNOWN = {
     ISOLATED_LABEL: "container",
     **dict.fromkeys((completion.LABEL, compose.LABEL, compose.IN_PLACE_LABEL), "service"),
     TEMPORARY_LABEL: "service",
+    fixed.SKIPPED_LABEL: "service",
     dependencies.ORDER_LABEL: "service",
     dependencies.OPTIONAL_LABEL: "service",
     **dict.fromkeys((f"{PREFIX}built", f"{PREFIX}built-over"), "service"),  # set by `stack deploy --build`

@@ -332,7 +332,9 @@ def _allocate_subnets(state: ClusterState, spec: NetworkSpec, network_id: str) -
             )
         for other in (*networks, *(subnet.subnet for subnet in subnets)):
             if addressing.overlaps(subnet.subnet, other):
-                raise InvalidArgument(f"subnet {subnet.subnet} overlaps {other}, which is in use")
+                raise InvalidArgument(
+                    f"subnet {subnet.subnet} overlaps {other}, which is in use: choose another subnet"
+                )
         node_address = next(
             (hostname for hostname in sorted(hostnames) if addressing.in_subnet(hostname, subnet.subnet)), ""
         )

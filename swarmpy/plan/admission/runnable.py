@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.network import fixed
 from swarmpy.model.specs import (
     ContainerSpec,
     DNSConfig,
@@ -258,7 +259,7 @@ def _check_network(network: NetworkAttachment) -> None:
                 f"invalid alias {alias!r}: must be a DNS name with at most 63 characters per label"
             )
     for option in network.driver_opts:
-        if option.startswith(OPTION_PREFIX):
+        if option.startswith(OPTION_PREFIX) and option not in fixed.OPTIONS:
             raise InvalidArgument(f"driver option {option} is reserved for swarmpy: remove it")
 
 

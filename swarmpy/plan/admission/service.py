@@ -30,6 +30,7 @@ from swarmpy.plan.admission import (
     cron,
     default_labels,
     dependencies,
+    fixed_addresses,
     image_references,
     limits,
     placement,
@@ -77,6 +78,7 @@ def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
     existing = state.service_named(spec.name)
     if existing is not None or command.id in state.services:
         raise AlreadyExists(f"name conflicts with an existing object: service {spec.name} already exists")
+    fixed_addresses.check(state, None, spec)
     service = Service(
         id=command.id,
         name=spec.name,
@@ -218,6 +220,7 @@ def _apply_rollback(now: int, state: ClusterState, service: Service) -> Service:
         state, rolled_back.view, "; it was removed, so update the service instead of rolling it back"
     )
     _check_mesh(state, rolled_back.view)
+    fixed_addresses.check(state, service, rolled_back.view)
     placement.check_satisfiable(service, rolled_back.view)
     rolled_back = replace(
         rolled_back, ports=ports.resolve(state, service.id, rolled_back.view.ports, service.ports)
@@ -256,6 +259,7 @@ def apply_update(
     placement.check_satisfiable(service, spec)
     placement.check_engines(state, service, spec)
     dependencies.check(state, service, spec)
+    fixed_addresses.check(state, service, spec)
     changed = _task_spec_parts(raw) != _task_spec_parts(parse_spec(service.spec))
     changed |= changes_endpoint(service.spec, text)
     if _keeps_rollback_target(state, service, text, changed=changed):

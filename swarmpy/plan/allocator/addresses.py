@@ -3,7 +3,7 @@
 Each gets one address per network and IP version; nodes only on the ingress network. Usage is derived from the
 cluster state, so addresses cannot leak: one is in use while a service, node, standalone container or
 non-terminal task holds it. A task's addresses never change, and a freed address is reused last. An exhausted
-network is reported in the status of the waiting task.
+network is reported in the status of the waiting task. For addresses that a spec names, see `fixed_addresses`.
 """
 
 from collections.abc import Generator, Iterable, Sequence
@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
-from swarmpy.model.network import addressing
+from swarmpy.model.network import addressing, fixed
 from swarmpy.model.objects import (
     AnyObject,
     Attachment,
@@ -25,7 +25,7 @@ from swarmpy.model.objects import (
     TaskStatus,
     Vip,
 )
-from swarmpy.plan.allocator import attachments, pools
+from swarmpy.plan.allocator import attachments, fixed_addresses, pools
 from swarmpy.plan.allocator.address_queue import AddressQueue, fifo_key
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Change, Put
@@ -45,7 +45,7 @@ class _NetworkAllocator:
 
     def __init__(self, state: ClusterState, network: Network) -> None:
         self.network = network
-        self.used = used_addresses(state, network)
+        self.used = used_addresses(state, network) | fixed_addresses.reserved(state, network)
         self.subnets = list(network.subnets)
         self._exhausted: set[int] = set()
         """IP versions with no free address. Avoids a full subnet scan for each of thousands of waiting
@@ -94,6 +94,21 @@ class _NetworkAllocator:
             raise FailedPrecondition(f"Address already in use: {requested} in network {self.network.name}")
         self.used.add(requested)
         return f"{requested}/{addressing.parse(subnet.subnet).prefixlen}"
+
+    def allocate_with(self, named: tuple[str, ...]) -> tuple[str, ...] | None:
+        """Like `allocate`, but the `named` addresses, which are not checked, stand for their IP versions."""
+        if not named:
+            return self.allocate()
+        allocated = self.allocate(frozenset({4, 6}).difference(map(pools.ip_version, named)))
+        if allocated is None:
+            return None
+        given = (
+            f"{address}/{addressing.parse(subnet.subnet).prefixlen}"
+            for address in named
+            for subnet in self.subnets
+            if addressing.in_subnet(address, subnet.subnet)
+        )
+        return tuple(sorted((*given, *allocated), key=pools.ip_version))
 
     def _first_free(self, subnets: list[Subnet], version: int) -> str | None:
         for number, subnet in enumerate(subnets):
@@ -311,6 +326,8 @@ def _allocate_attachments(ipam: _Ipam, task: Task) -> list[Attachment] | str:
     not hold addresses on one network while it waits for another.
     """
     existing = {attachment.network_id: attachment for attachment in task.networks}
+    if not existing and (error := _fixed_address_in_use(ipam.state, task)):
+        return error
     result: list[Attachment] = []
     undo: list[tuple[_NetworkAllocator, list[Subnet], tuple[str, ...]]] = []
     for item in attachments.task_attachments(task, ipam.ingress):
@@ -318,12 +335,14 @@ def _allocate_attachments(ipam: _Ipam, task: Task) -> list[Attachment] | str:
         if attachment is None:
             allocator = ipam.for_network(item.target)
             checkpoint = allocator.checkpoint() if allocator else []
-            addresses = allocator.allocate() if allocator else None
+            named = fixed.addresses(item.driver_opts)
+            addresses = allocator.allocate_with(named) if allocator else None
             if allocator is None or addresses is None:
                 for used_allocator, checkpoint_before, allocated in undo:
                     used_allocator.rollback(checkpoint_before, allocated)
                 return allocator.exhausted_message() if allocator else f"network {item.target} not found"
-            undo.append((allocator, checkpoint, addresses))
+            chosen = tuple(one for one in addresses if addressing.strip_prefix(one) not in named)
+            undo.append((allocator, checkpoint, chosen))
             attachment = Attachment(
                 network_id=item.target,
                 addresses=addresses,
@@ -332,6 +351,25 @@ def _allocate_attachments(ipam: _Ipam, task: Task) -> list[Attachment] | str:
             )
         result.append(attachment)
     return result
+
+
+def _fixed_address_in_use(state: ClusterState, task: Task) -> str:
+    """Return why the task must wait for a fixed address, or "".
+
+    Admission refuses an address that is in use, but it does not see automatic rollbacks or restores.
+    """
+    if not task.view.has_fixed_address:
+        return ""
+    for item in task.view.networks:
+        if (network := state.networks.get(item.target)) is None:
+            continue
+        for address in fixed.addresses(item.driver_opts):
+            if holder := fixed_addresses.holder(state, network, address, task.service_id):
+                return (
+                    f"the fixed address {address} in network {network.name} is in use by {holder}: remove "
+                    "that, or give the service another address"
+                )
+    return ""
 
 
 def _mark_pending(now: int, task: Task, err: str) -> list[Change]:

@@ -19,13 +19,14 @@ from swarmpy.model.network.tables import (
     NetworkTable,
     PublishedPort,
     ServiceEntry,
+    attachment_mac,
     derive_mac,
 )
 from swarmpy.model.network.tunnels import DEFAULT_MTU as DEFAULT_TUNNEL_MTU
-from swarmpy.model.objects import ADOPTED_LABEL, Network, Node, Service, Task
+from swarmpy.model.objects import ADOPTED_LABEL, Attachment, Network, Node, Service, Task
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.allocator.ports import has_routes
-from swarmpy.plan.network import target_ports
+from swarmpy.plan.network import shared_addresses, target_ports
 from swarmpy.plan.network.gaps import interim_backends
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.nodes.status import is_unavailable
@@ -207,8 +208,10 @@ def task_endpoints(
     """Return the endpoints of `tasks`, which are all that their services have on the network."""
     ipv6 = not network.view.ingress or mtu >= MIN_IPV6_MTU
     serving, canaries = _split_tasks(state, tasks)
+    outranked: set[str] = set()
     if not network.view.ingress:
         serving |= interim_backends(state, tasks)
+        outranked = shared_addresses.outranked(state, network, tasks)
     target_overrides: dict[tuple[str, str], tuple[tuple[str, int, int], ...]] = {}
     endpoints: list[Endpoint] = []
     for task in tasks:
@@ -216,6 +219,8 @@ def task_endpoints(
         attachment = next(item for item in task.networks if item.network_id == network.id)
         if node is None:
             continue
+        if task.id in outranked:
+            attachment = Attachment(network_id=network.id, aliases=attachment.aliases)
         group_key = (task.service_id, task.endpoint)
         if network.view.ingress and group_key not in target_overrides:
             service = state.services.get(task.service_id)
@@ -237,7 +242,7 @@ def task_endpoints(
                 hostname=hostname,
                 slot=str(task.slot or task.node_id),
                 vtep=node.vtep,
-                mac=derive_mac(task.id, network.id),
+                mac=attachment_mac(task.id, network.id, attachment.driver_opts),
                 addresses=_reachable_addresses(network, node, attachment.addresses, ipv6=ipv6),
                 aliases=attachment.aliases,
                 serving=task.id in serving,

@@ -93,12 +93,12 @@ def _withdraw(state: ClusterState, replacement: Task, cause: str) -> Change:
 
 def _serves_until_replaced(state: ClusterState, task: Task) -> bool:
     """Return whether the task stays while its replacement starts: it probably still serves, no other task of
-    its service does, and the two would not write to the same files.
+    its service does, and the two would not write to the same files or have the same address.
     """
     node = state.nodes.get(task.node_id)
     if task.job or not task.slot or not (lacks_only_daemon(node) or is_reachable(node)):
         return False
-    if any(item.is_reused for item in data.classify(state, task)):
+    if task.view.has_fixed_address or any(item.is_reused for item in data.classify(state, task)):
         return False
     others = (state.task_map_of(task.service_id) or {}).values()
     return not any(other.is_healthy and not other.is_canary for other in others)

@@ -59,6 +59,8 @@ def tied_to_nodes(state: ClusterState, service: Service) -> str:
     host_network = any(network.target == "host" for network in task.view.networks)
     if host_network or any(port.publish_mode == "host" for port in service.view.ports):
         return "clients reach its tasks at their nodes' addresses (host-mode port or host network)"
+    if task.view.has_fixed_address:
+        return "only one task at a time can have its fixed address"
     if task.view.restart_policy.condition == "none":
         return "its restart condition is none, and a move would run a task again"
     return ""

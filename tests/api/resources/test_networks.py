@@ -127,7 +127,7 @@ async def test_ignored_options_produce_warnings(rig: Rig) -> None:
         ({"Name": "x", "Ingress": True}, 409, "is already present: remove it first"),
         ({"Name": "x", "ConfigOnly": True}, 501, "config-only networks are only supported with node-local drivers"),
         ({"Name": "x", "IPAM": {"Config": [{"Subnet": "10.255.128.0/24"}]}}, 400,
-         "subnet 10.255.128.0/24 overlaps 10.255.128.0/18, which is in use"),
+         "subnet 10.255.128.0/24 overlaps 10.255.128.0/18, which is in use: choose another subnet"),
         ({"Name": "web"}, 409, "network with name web already exists"),
     ],
 )  # fmt: skip

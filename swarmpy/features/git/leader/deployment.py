@@ -31,6 +31,7 @@ from swarmpy.features.git.port import Checkout, GitPorts, LoadOptions, Project
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan import temporary
+from swarmpy.features.stacks.plan.copies import references
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.features.stacks.plan.settings.stored import differ
@@ -255,6 +256,8 @@ class Deployment:
                 self._mask.reveal_spec(service_view(compact_json(spec)))
         notes = list(self._project.warnings)
         if self._follow.parent:
+            for network in request.networks:
+                references.drop_subnets(network)
             notes += preview_specs.confine(
                 self._leader.now(), self._leader.state, self._follow, request.services, self._project.sections
             )

@@ -27,12 +27,14 @@ def confine(
     names = {
         references.original_name(preview.parent, preview.id, spec).lower(): spec["Name"] for spec in services
     }
+    addresses = references.fixed_addresses(services)
     for spec in services:
         references.replace_hosts(spec["TaskTemplate"]["ContainerSpec"], hosts)
         references.take_original_name(preview.parent, preview.id, spec)
         references.await_own_services(spec["Labels"], names)
         _leave_out_of_snapshots(preview, spec)
         yield from references.close(spec, "preview")
+        yield from references.drop_addresses(spec, addresses, "preview")
     for index, section in enumerate(sections):
         arguments = {key: references.replace_in(text, hosts) for key, text in section.arguments.items()}
         labels = references.without_proxy_labels(section.labels)

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from swarmpy.features.maintenance.plan.cluster import Cluster, Json, Node
 from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.network import fixed
 from swarmpy.model.reasons import ProblemReason
 from swarmpy.model.storage import is_node_local
 
@@ -98,6 +99,8 @@ def _stops_first(spec: Json, count: int) -> bool:
     """Return whether a move stops all `count` tasks before a replacement runs."""
     config, template = spec.get("UpdateConfig") or {}, spec["TaskTemplate"]
     if (template.get("RestartPolicy") or {}).get("Condition") == "none":
+        return True
+    if any(fixed.addresses(one.get("DriverOpts") or {}) for one in template.get("Networks") or ()):
         return True
     may_overlap = ROUTES_LABEL in (spec.get("Labels") or {}) and all(
         mount.get("ReadOnly") or mount.get("Type") == "tmpfs" for mount in _mounts(template)

@@ -7,6 +7,7 @@ from swarmpy.model.commands import CreateOneOff
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import NAMESPACE_LABEL, ONE_OFF_LABEL
 from swarmpy.model.limits import MAX_SPEC_BYTES
+from swarmpy.model.network import fixed
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import compact_json
 
@@ -26,6 +27,7 @@ def derive(service: Service, template: str, command: CreateOneOff) -> str:
         container["Mounts"] = [mount for mount in mounts if mount.get("Type") in ("bind", "tmpfs")]
     for network in raw.get("Networks") or ():
         network.pop("Aliases", None)
+        fixed.remove(network)  # the replica has the address
     reservations = (raw.get("Resources") or {}).get("Reservations") or {}
     for name in ("NanoCPUs", "MemoryBytes"):  # a repair must be possible on a node that the service fills
         reservations.pop(name, None)

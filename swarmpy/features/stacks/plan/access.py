@@ -8,7 +8,7 @@ import posixpath
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 
-from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, binds, inherited
+from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, addresses, binds, inherited
 from swarmpy.features.stacks.plan.deploy.bind_placement import checked_mounts
 from swarmpy.features.stacks.plan.deploy.services import absent_networks, file_not_found, network_not_found
 from swarmpy.features.stacks.plan.obstacles import Obstacles
@@ -60,6 +60,7 @@ def prepare(
 
     stack = binds.ship(stack, may_not_bind)
     stack = _skip_refused_mounts(owner, stack)
+    stack = addresses.without_skipped(state, stack)
     declared = _check_objects(state, user, stack, obstacles)
     for repository in map(repository_of, built):
         if not owner.may_push(repository):

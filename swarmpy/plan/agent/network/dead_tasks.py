@@ -26,10 +26,13 @@ def judge(table: NetworkTable, silent: Set[str], suspects: Mapping[str, Endpoint
 
     An endpoint is dead if it has left the table as a suspect, as after a reboot. So is a task on a silent
     node that the leader has taken out of service, or a fenced one, once its clients have another task.
+    A suspect's fixed address is dead for one verdict, when it passes to a task that has yet to start.
     """
     present = {one.id for one in table.endpoints}
     taken = {address for one in table.endpoints for address in one.addresses}
     gone = {address for key, one in suspects.items() if key not in present for address in one.addresses}
+    outranked = {one.id for one in table.endpoints if not one.addresses}
+    moved = {address for key, one in suspects.items() if key in outranked for address in one.addresses}
     served = {one.service_id for one in table.endpoints if one.serving and one.vtep not in silent}
     replaced = {
         address
@@ -42,4 +45,4 @@ def judge(table: NetworkTable, silent: Set[str], suspects: Mapping[str, Endpoint
         for one in table.endpoints
         if one.vtep in silent or (one.id in suspects and (one.node_down or not one.serving))
     }
-    return Verdict(remaining, frozenset(replaced | (gone - taken)))
+    return Verdict(remaining, frozenset(replaced | moved | (gone - taken)))

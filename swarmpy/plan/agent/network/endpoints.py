@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from swarmpy.model.messages import NodeNetwork
-from swarmpy.model.network.tables import NetworkTable, derive_mac
+from swarmpy.model.network.tables import NetworkTable, attachment_mac
 from swarmpy.model.objects import Attachment
 from swarmpy.model.specs import network_view, parse_spec
 from swarmpy.plan.agent.network.dns import fallback_servers
@@ -98,7 +98,7 @@ def build_connection(
         OPTION_PREFIX + "addresses": ",".join(
             address for address in attachment.addresses if network.ipv6 or ":" not in address
         ),
-        OPTION_PREFIX + "mac": derive_mac(owner, attachment.network_id),
+        OPTION_PREFIX + "mac": attachment_mac(owner, attachment.network_id, attachment.driver_opts),
         OPTION_PREFIX + "prefix": "ing" if network.ingress else "eth",
         OPTION_PREFIX + "isolated": "1" if isolated else "0",
     }

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.network import addressing
+from swarmpy.model.network import addressing, fixed
 from swarmpy.model.objects import Network, StandaloneContainer, Task
 from swarmpy.state.cluster_state import ClusterState
 
@@ -19,7 +19,10 @@ def _address_owners(state: ClusterState, network: Network) -> Iterator[tuple[str
         yield from ((address, f"service {service.name}") for address in vips)
     for task_id, task in sorted((state.task_map_in(network.id) or {}).items()):
         if task.status.state not in TERMINAL:
-            yield from ((address, f"task {task_id}") for address in _addresses(task, network))
+            named = {one for item in task.networks for one in fixed.addresses(item.driver_opts)}
+            for address in _addresses(task, network):
+                is_fixed = addressing.strip_prefix(address) in named
+                yield address, "the tasks that name it" if is_fixed else f"task {task_id}"
     for standalone_id, standalone in sorted((state.standalones_in(network.id) or {}).items()):
         yield from (
             (address, f"standalone container {standalone_id}") for address in _addresses(standalone, network)

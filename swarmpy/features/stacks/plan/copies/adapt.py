@@ -54,6 +54,7 @@ class _Adaptation:
         self._clone = clone
         self._stack = stack
         self._views = [service_view(text) for text, _ in stack.services]
+        self._addresses = references.fixed_addresses(parse_spec(text) for text, _ in stack.services)
         self._hosts = Hosts(state, clone, settings)
         self._volumes = OwnVolumes(state, clone, self._views)
         self._networks = {network_view(text).name: text for text in map(self._own_network, stack.networks)}
@@ -107,9 +108,9 @@ class _Adaptation:
         return kind, compact_json(self._as_own(text)), data
 
     def _own_network(self, text: str) -> str:
-        """Make it an overlay with addresses of its own: the source has the subnets that the file names."""
+        """Make it an overlay with addresses of its own."""
         spec = self._as_own(text)
-        spec.pop("IPAM", None)
+        references.drop_subnets(spec)
         (spec.get("Options") or {}).pop(VNI_OPTION, None)
         if network_view(text).node_local:
             spec = {"Name": spec["Name"], "Labels": spec["Labels"], "Driver": "overlay"}
@@ -125,6 +126,7 @@ class _Adaptation:
         yield from self._join_own_networks(spec)
         yield from self._move_routes(spec["Labels"], view)
         yield from references.close(spec, "clone")
+        yield from references.drop_addresses(spec, self._addresses, "clone")
         yield from _limit_tasks(spec, view)
         yield from self._isolate(spec["TaskTemplate"], view)
         self._use_own_files(container)

@@ -1,10 +1,11 @@
 """Points the hosts and service names in a spec at a copy of its stack, which is a preview or a clone."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from swarmpy.model.labels import dependencies
+from swarmpy.model.network import fixed
 from swarmpy.plan.access.fields import PROXY_LABELS
 from swarmpy.plan.access.ownership import known_stacks
 from swarmpy.state.cluster_state import ClusterState
@@ -75,6 +76,29 @@ def is_for_proxy(label: str) -> bool:
 def without_proxy_labels(labels: Mapping[str, str]) -> dict[str, str]:
     """Return the labels for which `is_for_proxy` does not hold."""
     return {key: value for key, value in labels.items() if not is_for_proxy(key)}
+
+
+def drop_subnets(network: Json) -> None:
+    """Let a copy's network get addresses of its own, because the original has those that the file names."""
+    network.pop("IPAM", None)
+    (network.get("Labels") or {}).pop(fixed.RESERVED_LABEL, None)
+
+
+def fixed_addresses(specs: Iterable[Json]) -> set[str]:
+    """Return the fixed addresses of the services."""
+    attachments = (one for spec in specs for one in spec.get("TaskTemplate", {}).get("Networks") or ())
+    return {address for one in attachments for address in fixed.addresses(one.get("DriverOpts") or {})}
+
+
+def drop_addresses(spec: Json, addresses: Collection[str], noun: str) -> list[str]:
+    """Remove the stack's fixed `addresses` from a spec's networks and DNS servers. Return a note on each."""
+    own = [address for one in spec["TaskTemplate"].get("Networks") or () for address in fixed.remove(one)]
+    notes = [f"a {noun} has its own subnets: service {spec['Name']} does not answer at {one}" for one in own]
+    dns = spec["TaskTemplate"]["ContainerSpec"].get("DNSConfig") or {}
+    for server in [one for one in dns.get("Nameservers") or () if fixed.parse(one) in addresses]:
+        dns["Nameservers"].remove(server)
+        notes.append(f"a {noun} has no DNS server at {server}: service {spec['Name']} does without it")
+    return notes
 
 
 def close(spec: Json, noun: str) -> list[str]:

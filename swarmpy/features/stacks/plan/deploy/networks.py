@@ -1,11 +1,14 @@
 """The steps for a stack's networks. As in Swarm, a network cannot be changed; it can only be recreated."""
 
+from msgspec.structs import replace
+
 from swarmpy.features.stacks.plan.deploy.diff import differences
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import StackError, Step
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import NETWORK
+from swarmpy.model.network import fixed
 from swarmpy.model.objects import Network
 from swarmpy.model.specs import NetworkSpec, network_view
 from swarmpy.plan.lookup.stacks import owned
@@ -43,7 +46,7 @@ def ensure(draft: Draft, text: str, original: ClusterState) -> None:
 
 def changed_settings(network: Network, desired: NetworkSpec) -> list[str]:
     """Return the names of the settings in which the network differs from `desired`."""
-    view = network.view
+    view, desired = (_without_reservations(spec) for spec in (network.view, desired))
     changed = [name for name in _FIELDS if getattr(view, name) != getattr(desired, name)]
     old, new = ({item.subnet: item for item in spec.ipam.config if item.subnet} for spec in (view, desired))
     allocated = {item.subnet for item in network.subnets}  # the file may name one of these
@@ -53,6 +56,13 @@ def changed_settings(network: Network, desired: NetworkSpec) -> list[str]:
     if len(drivers) > 1 or view.ipam.options != desired.ipam.options:
         changed.append("ipam")
     return changed
+
+
+def _without_reservations(spec: NetworkSpec) -> NetworkSpec:
+    """A service reserves its own fixed addresses once it exists, so that label need not follow the file."""
+    return replace(
+        spec, labels={key: text for key, text in spec.labels.items() if key != fixed.RESERVED_LABEL}
+    )
 
 
 def list_leftovers(draft: Draft) -> None:

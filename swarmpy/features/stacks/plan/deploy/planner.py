@@ -2,7 +2,16 @@
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.deploy import binds, files, inherited, jobs, networks, recreate, services
+from swarmpy.features.stacks.plan.deploy import (
+    addresses,
+    binds,
+    files,
+    inherited,
+    jobs,
+    networks,
+    recreate,
+    services,
+)
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import Stack, StackError, Step, Survey
 from swarmpy.model import commands as c
@@ -27,6 +36,7 @@ def plan(
     """Return the steps in submission order. New IDs derive from `seed`. Without `survey`, bind mounts are
     left as they are. Raises StackError.
     """
+    stack = addresses.without_skipped(state, stack)
     while True:
         try:
             return _plan(now, state, stack, seed, survey, admit)

@@ -7,6 +7,7 @@ an anonymous volume is refused, so no volume is deleted.
 from collections.abc import Iterable
 from dataclasses import replace
 
+from swarmpy.features.stacks.plan.deploy import addresses
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import StackError, Survey
 from swarmpy.features.stacks.plan.deploy.networks import changed_settings
@@ -15,7 +16,7 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import NETWORK, SERVICE
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import Network, Service, Task
-from swarmpy.model.specs import network_view, service_view
+from swarmpy.model.specs import NetworkSpec, network_view, service_view
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.kept import mounted_paths
 from swarmpy.plan.volumes.mounts import is_disposable, node_name
@@ -33,7 +34,7 @@ def remove_outdated(draft: Draft, survey: Survey, pruned: Iterable[Service]) -> 
     outdated: dict[str, tuple[Network, list[str]]] = {}
     for spec in map(network_view, draft.stack.networks):
         network = draft.find_owned(NETWORK, spec.name)
-        if network and (changed := changed_settings(network, spec)):
+        if network and (changed := _changes(draft, network, spec)):
             outdated[network.id] = (network, changed)
             for service in draft.state.services_using(NETWORK, [network.id]):
                 if service.name not in desired:
@@ -54,6 +55,12 @@ def remove_outdated(draft: Draft, survey: Survey, pruned: Iterable[Service]) -> 
         draft.admit("network", network.name, "remove", c.RemoveNetwork(network=network.id))
         draft.amend(notes=(f"it is created again, because its settings change ({', '.join(changed)})",))
         draft.state = draft.state.with_changes([Delete("network", network.id)])
+
+
+def _changes(draft: Draft, network: Network, spec: NetworkSpec) -> list[str]:
+    """Return what only a new network can apply. That includes a fixed address that changes its owner."""
+    changed = changed_settings(network, spec)
+    return [*changed, "fixed addresses"] if addresses.are_taken(draft, network) else changed
 
 
 def _await_tasks(draft: Draft, removed: list[Service]) -> None:
