@@ -24,9 +24,8 @@ class Outsider:
         self.variables = {"HOME": str(home), "SWARMPY_HOST": f"tcp://{addresses}", "SWARMPY_TOKEN": token}
 
     def _command(self, *words: str) -> list[str]:
-        variables = (
-            f"{key}={value}" for key, value in {"PATH": os.environ["PATH"], **self.variables}.items()
-        )
+        inherited = {key: os.environ[key] for key in ("PATH", "PYTHONPATH") if key in os.environ}
+        variables = (f"{key}={value}" for key, value in (inherited | self.variables).items())
         return labs.node_command(self._lab, self._lab.node(CLIENT), ["env", "-i", *variables, *words])
 
     def command(self, *words: str) -> list[str]:
