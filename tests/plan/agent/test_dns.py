@@ -187,6 +187,7 @@ def test_compose_s_container_name_resolves_unless_it_has_another_meaning():
     assert found("my-shop-web-1", ServiceEntry(id="d", name="my-shop-web-1")) == ("10.0.1.9",)
     assert found("my-shop-web-1", ServiceEntry(id="d", name="my_shop-web", stack="my")) == ()
     assert found("my-shop-web-1", ingress=True) == ()
+    assert [found(f"my-shop-web-1.{network}") for network in ("front", "com")] == [("10.0.1.3",), ()]
 
 
 def test_reverse():

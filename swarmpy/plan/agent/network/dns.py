@@ -277,6 +277,9 @@ def _search_compose_name(zones: list[_Zone], name: str) -> list[str] | None:
     """Return the addresses for `STACK-KEY-SLOT`, or None. Two stacks can spell the same name, as `a` with the
     service `b-c` and `a-b` with `c` do. Neither then gets the other's clients.
     """
+    name, dot, network = name.partition(".")
+    if dot:  # `NAME.NETWORK`, which a client with `ndots` asks for
+        zones = [zone for zone in zones if zone.table.name.lower() == network]
     meanings = {slot_name for zone in zones for slot_name in zone.slot_names(name)}
     if len(meanings) != 1:
         return None
