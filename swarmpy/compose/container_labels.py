@@ -14,7 +14,6 @@ from swarmpy.model.labels.engine_options import OPTIONS, Option
 _HOOKS = {"post_start": lifecycle_hooks.POST_START, "pre_stop": lifecycle_hooks.PRE_STOP}
 _DEFAULTS = {
     "ipc": ("private", "shareable"),
-    "cgroup": ("private",),
     "runtime": ("runc",),
     "cpu_shares": ("0",),
 }

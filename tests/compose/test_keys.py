@@ -137,6 +137,7 @@ RESERVED = "deploy: {resources: {reservations: {devices: [%s]}}}"
     [
         ("pid: host", "pid", "host"),
         ("userns_mode: host", "userns-mode", "host"),
+        ("cgroup: private", "cgroup", "private"),
         ("cpu_shares: 90", "cpu-shares", "90"),
         ("gpus: all", "devices", "nvidia.com/gpu=all"),
         ("gpus: [{device_ids: ['3']}]", "devices", "nvidia.com/gpu=3"),

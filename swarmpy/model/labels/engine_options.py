@@ -33,7 +33,13 @@ OPTIONS = (
     Option("pid", "HostConfig.PidMode", "host", "use host", bool),
     Option("ipc", "HostConfig.IpcMode", "host|none", "use host or none", lambda text: text == "host"),
     Option("uts", "HostConfig.UTSMode", "host", "use host", bool),
-    Option("cgroup", "HostConfig.CgroupnsMode", "host", "use host", bool),
+    Option(
+        "cgroup",
+        "HostConfig.CgroupnsMode",
+        "host|private",
+        "use host or private",
+        lambda text: text == "host",
+    ),
     Option("userns_mode", "HostConfig.UsernsMode", "host", "use host", bool),
     Option("runtime", "HostConfig.Runtime", r"\w[\w.-]{0,99}", "name a runtime of the Engine", bool),
     Option(
