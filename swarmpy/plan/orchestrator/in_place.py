@@ -22,6 +22,8 @@ from swarmpy.state.cluster_state import ClusterState
 
 MAX_EXITS = 5
 STABLE_RUN = 60 * SECOND
+RESTART_STEP = 1_000_000
+"""What a deployment adds to `ForceUpdate` to restart containers. The owner's restart adds 1, for new ones."""
 
 
 def inherit(state: ClusterState, service: Service, old: Task | None) -> InPlace | None:
@@ -79,10 +81,13 @@ def _is_same(old: Task, new: Task) -> bool:
 
 
 def _comparable(template: TaskTemplate) -> TaskTemplate:
-    """Leave out the placement, and the order in which the cluster has added mounts."""
+    """Leave out the placement, a deployment's restarts, and the order in which the cluster added mounts."""
     mounts = tuple(sorted(template.container.mounts, key=attrgetter("target")))
     container = replace(template.container, mounts=mounts)
-    return replace(template, container_spec=container, placement=TaskTemplate().placement)
+    forced = template.force_update % RESTART_STEP
+    return replace(
+        template, container_spec=container, placement=TaskTemplate().placement, force_update=forced
+    )
 
 
 def preferred_node(state: ClusterState, task: Task) -> str:

@@ -62,7 +62,7 @@ def compute_progress(state: ClusterState, service: Service) -> ServiceProgress:
 
 def has_exhausted_restarts(state: ClusterState, service: Service) -> bool:
     """Return whether a task with the current spec has failed and its restart policy allows no replacement."""
-    if any(task.status.state != TaskState.COMPLETE for task in _final_tasks(state, service)):
+    if any(task.status.state != TaskState.COMPLETE for task in final_tasks(state, service)):
         return True
     updated = service_slots(state, service) if service.update else ()
     return any(_keeps_old_task(state, service, slot) for slot in updated)
@@ -86,9 +86,10 @@ def count_stopping(state: ClusterState, service: Service) -> int:
 
 def count_finished_slots(state: ClusterState, service: Service) -> int:
     """Count the slots whose task has the current spec, exited with status 0 and will not be restarted."""
-    return sum(task.status.state == TaskState.COMPLETE for task in _final_tasks(state, service))
+    return sum(task.status.state == TaskState.COMPLETE for task in final_tasks(state, service))
 
 
-def _final_tasks(state: ClusterState, service: Service) -> list[Task]:
+def final_tasks(state: ClusterState, service: Service) -> list[Task]:
+    """Return the tasks with the current spec that have ended and will not be restarted."""
     final = (task for slot in service_slots(state, service) if not slot.live for task in occupants(slot))
     return [task for task in final if task.spec_version == service.spec_version]

@@ -14,6 +14,7 @@ from swarmpy.model.labels.compose import restarts_in_place
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
+from swarmpy.plan.orchestrator.in_place import RESTART_STEP
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import SimMachine
@@ -134,6 +135,7 @@ class RestartChecker(Checker):
 def _has_same_spec(old: Task, new: Task) -> bool:
     def essence(task: Task) -> object:
         view = task.view
-        return view.container.image, view.container.env, view.force_update, view.networks, view.resources
+        forced = view.force_update % RESTART_STEP
+        return view.container.image, view.container.env, forced, view.networks, view.resources
 
     return essence(old) == essence(new) and old.endpoint_view.ports == new.endpoint_view.ports

@@ -4,12 +4,13 @@ from typing import Any
 
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.model.labels import completion, compose
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, service_view
 from swarmpy.plan import levels
 from swarmpy.plan.orchestrator.completion import is_undecided
-from swarmpy.plan.orchestrator.progress import count_finished_slots
-from swarmpy.state.cluster_state import ClusterState
+from swarmpy.plan.orchestrator.in_place import RESTART_STEP
+from swarmpy.plan.orchestrator.progress import count_finished_slots, final_tasks
 
 
 def add_labels(draft: Draft, spec: dict[str, Any]) -> None:
@@ -28,13 +29,25 @@ def add_labels(draft: Draft, spec: dict[str, Any]) -> None:
     spec["Labels"] = labels | (spec.get("Labels") or {})
 
 
-def revival(state: ClusterState, old: Service, desired: ServiceSpec) -> str:
-    """Return a note if a service that has completed is now to keep running, or "".
+def revival(draft: Draft, old: Service, desired: ServiceSpec) -> str:
+    """Return a note if a service that has ended is to start again, or "".
 
+    As under Compose, a deployment starts one that its `restart` has left down, unless it has completed.
     `restart: always` changes no task's template, because it is Swarm's default.
     """
-    if not is_undecided(old.view) or is_undecided(desired) or not count_finished_slots(state, old):
+    if desired.name in draft.stack.optional and compose.restarts_in_place(desired.labels):
+        is_server = bool(desired.ports or desired.routes)  # it exits with 0 at a shutdown
+        if any(
+            is_server or task.status.state is not TaskState.COMPLETE for task in final_tasks(draft.state, old)
+        ):
+            return "it had stopped, and starts again"
+    if not is_undecided(old.view) or is_undecided(desired) or not count_finished_slots(draft.state, old):
         return ""
     if desired.task_template.restart_policy.condition not in ("", "any"):
         return ""
     return "it had completed, and from now on is restarted whenever it exits"
+
+
+def restart(spec: dict[str, Any], desired: ServiceSpec) -> None:
+    """Make an update replace the tasks. They keep their containers if nothing else changes."""
+    spec["TaskTemplate"]["ForceUpdate"] += RESTART_STEP if compose.restarts_in_place(desired.labels) else 1

@@ -212,8 +212,8 @@ def _update(draft: Draft, old: Service, spec: dict[str, Any], auth: str, placeme
         )
         raise StackError("service", old.name, Unimplemented(message))
     spec.setdefault("TaskTemplate", {})["ForceUpdate"] = old.view.task_template.force_update
-    if restarted := _restarted_dependency(draft, old.name) or lifecycle.revival(draft.state, old, desired):
-        spec["TaskTemplate"]["ForceUpdate"] += 1
+    if restarted := _restarted_dependency(draft, old.name) or lifecycle.revival(draft, old, desired):
+        lifecycle.restart(spec, desired)
     if policy_of(old.view) and policy_of(desired):
         spec["Mode"] = {"Replicated": {}}  # the file's count is only the initial one
     if any(port.host_ip for port in old.view.ports):  # a port without HostIP would otherwise keep its old one
