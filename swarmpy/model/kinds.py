@@ -174,6 +174,7 @@ TASK: Kind[Task] = Kind(
         "network": _by_network,
         "one-off": lambda item: ("",) if item.one_off else (),
         "out-of-memory": lambda item: ("",) if is_memory_kill(item.status.err) else (),
+        "reboot-wait": lambda item: ("",) if item.reboot_wait else (),
         "unhealthy": _by_health,
         "unplaced": lambda item: ("",) if item.status.state < TaskState.ASSIGNED else (),
     },

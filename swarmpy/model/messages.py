@@ -7,7 +7,7 @@ therefore be safe to ignore, and a new message from the leader must not use a se
 """
 
 from collections.abc import Mapping
-from typing import Any, get_args
+from typing import Any, Literal, get_args
 
 import msgspec
 
@@ -36,6 +36,9 @@ class KeptHostname(msgspec.Struct, frozen=True, gc=False):
 
     sources: tuple[str, ...]
     default: str
+
+
+ImageCheckDuty = Literal["", "report", "ignore"]
 
 
 class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -90,6 +93,8 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether the node only reports a failing health check. Otherwise it stops the container."""
     may_migrate: bool = False
     """Whether its start gets more time while it works; see `plan.agent.tasks.migration`."""
+    image_check: ImageCheckDuty = ""
+    """Whether the node reports on a health check of the image, and whether it also ignores its failures."""
     hooks_must_pass: bool = False
     """Whether a failed `post_start` hook fails it. Otherwise it runs with a warning."""
     predecessors: tuple[str, ...] = ()

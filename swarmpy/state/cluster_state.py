@@ -210,6 +210,10 @@ class ClusterState:
         """Return the live tasks that fail their health check, or are being stopped for having failed it."""
         return self.indexes["task", "unhealthy"].get("", {}).values()
 
+    def tasks_in_reboot_wait(self) -> Mapping[str, Task]:
+        """Return the tasks that wait for their dependencies after a reboot, by ID."""
+        return self.indexes["task", "reboot-wait"].get("", {})
+
     def unassigned_tasks(self) -> list[Task]:
         """Return the tasks whose observed state is before ASSIGNED, sorted by ID."""
         rows = self.indexes["task", "unplaced"].get("", _EMPTY)

@@ -199,6 +199,8 @@ class Node(Object, frozen=True, kw_only=True, tag="node"):
     """The version that clients see. Only a change of the spec raises it, so none of the node's own reports
     puts a client's update out of sequence.
     """
+    rebooted_at: int = 0
+    """When it first connected after its machine's last reboot (cluster time, ns); 0 if none was seen."""
 
     @property
     def view(self) -> NodeSpec:

@@ -273,6 +273,8 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     """Set when a database's password variable changes, until a user confirms that."""
     has_listened: bool = False
     """Whether a task that might have completed has listened instead; see plan/orchestrator/completion.py."""
+    has_passed_image_check: bool = False
+    """Whether a task has ever passed a health check that only its image declares."""
 
     @property
     def view(self) -> ServiceSpec:

@@ -49,6 +49,9 @@ class Reuse(msgspec.Struct, frozen=True, gc=False):
     """When the container last exited before that."""
 
 
+ImageCheck = Literal["", "pending", "failing", "passed"]
+
+
 class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """A task's last observed status. `at` is when the state was reached; `err` is shown to the user."""
 
@@ -96,6 +99,8 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """How many listeners it had when it was to be replaced. Counted only for a task behind a route."""
     unhealthy: bool = False
     """Whether its container fails its health check and was left running. `err` then has the output."""
+    image_check: ImageCheck = ""
+    """How it fares with a health check that only its image declares, if its node was asked to report that."""
 
 
 HealthAction = Literal["", "stop", "replace"]
@@ -141,6 +146,13 @@ class LastProbe(StrictStruct, frozen=True, kw_only=True, gc=False):
     at: int
     errors: tuple[tuple[str, int], ...] = ()
     """The HTTP status of each route that answered with 4xx or 5xx."""
+
+
+class RebootWait(StrictStruct, frozen=True, kw_only=True, gc=False):
+    """Why a task's node is not told to start it yet, and until when at the latest (cluster time, ns)."""
+
+    until: int
+    reason: str
 
 
 class Task(Object, frozen=True, kw_only=True, tag="task"):
@@ -201,6 +213,8 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     last_probe: LastProbe | None = None
     """See `plan.orchestrator.old_tasks`."""
     in_place: InPlace | None = None
+    reboot_wait: RebootWait | None = None
+    """See `plan.dependencies.reboots`."""
 
     @property
     def source_id(self) -> str:

@@ -123,6 +123,10 @@ class Container(msgspec.Struct, frozen=True):
     """Seconds for which it has used no CPU or disk. Measured only while it may be migrating its data."""
     name: str = ""
     finished_at: int = 0
+    dependencies_idle_for: float = 0.0
+    """The same for the services that its task depends on, as far as the leader has told."""
+    ignored_health: str = ""
+    """What `health` would be if its image's check counted."""
 
     @property
     def task_id(self) -> str:
