@@ -9,7 +9,7 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Service
 from swarmpy.plan.admission import service as services
 from swarmpy.plan.canary import staging
-from swarmpy.plan.dependencies import conditions, first_start, repeated_runs, update_order
+from swarmpy.plan.dependencies import conditions, repeated_runs, start_after
 from swarmpy.plan.dependencies.conditions import Wait
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.state.changes import Change, Put
@@ -21,7 +21,7 @@ def plan(now: int, state: ClusterState) -> Plan:
     changes: list[Change] = []
     deadlines: list[int] = []
     for service in state.held_services():
-        ahead = _deadlines(now, state, service)
+        ahead = start_after.deadlines(now, state, service)
         deadlines += ahead.values()
         if ahead or any(conditions.unmet(state, service)) or _awaits_own_run(state, service):
             continue
@@ -35,10 +35,6 @@ def plan(now: int, state: ClusterState) -> Plan:
 
 def _awaits_own_run(state: ClusterState, service: Service) -> bool:
     return repeated_runs.awaits_current_run(state, service, service.requested.spec)
-
-
-def _deadlines(now: int, state: ClusterState, service: Service) -> dict[str, int]:
-    return first_start.deadlines(now, state, service) | update_order.deadlines(now, state, service)
 
 
 def hold_status(now: int, state: ClusterState, service: Service) -> Wait | None:
@@ -60,7 +56,7 @@ def hold_notes(now: int, state: ClusterState, service: Service) -> Iterator[str]
 
 
 def _waits(now: int, state: ClusterState, service: Service) -> list[Wait]:
-    ahead = _deadlines(now, state, service)
+    ahead = start_after.deadlines(now, state, service)
     found = [Wait("waiting", f"waiting for {name} to start") for name in ahead]
     found = conditions.waits(now, state, service) + found
     if _awaits_own_run(state, service):

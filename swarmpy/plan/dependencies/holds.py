@@ -9,16 +9,28 @@ from msgspec.structs import replace
 from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import DependencyHold, Service
 from swarmpy.model.specs import compact_json, parse_spec
-from swarmpy.plan.dependencies import repeated_runs, update_order
+from swarmpy.plan.dependencies import repeated_runs, start_after
+from swarmpy.plan.dependencies.conditions import conditions_of
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec, with_replicas
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.state.table import changed_ids
 
 
 def is_awaited(state: ClusterState, service: Service) -> bool:
-    """Return whether another service's first start waits for this one to run."""
-    waiting = (other for other in state.held_services() if other.awaits_start)
+    """Return whether another service's first start or update waits for this one to run."""
+    waiting = (other.requested for other in state.held_services())
     return any(service.name.lower() in dependencies.predecessors(other.view.labels) for other in waiting)
+
+
+def changed_dependencies(old: ClusterState, new: ClusterState) -> set[str]:
+    """Return the IDs of the services for which another has begun or ceased to wait with a condition."""
+    names: set[str] = set()
+    for key in changed_ids(old.services, new.services):
+        versions = (state.services.get(key) for state in (old, new))
+        before, after = (conditions_of(service) if service else {} for service in versions)
+        names.update(name for name, _ in before.items() ^ after.items())
+    return {service.id for service in map(new.service_named, names) if service is not None}
 
 
 def hold_start(now: int, service: Service) -> Service:
@@ -41,19 +53,19 @@ def hold_update(now: int, state: ClusterState, old: Service, new: Service) -> Se
     if old.awaits_start:
         return replace(new, held=DependencyHold(since=now))
     unheld = replace(new, held=None)
-    must_wait = dependencies.from_labels(new.view.labels) or any(update_order.interrupted(state, unheld))
-    if not new_tasks or not (must_wait or repeated_runs.awaits_current_run(state, old, new.spec)):
+    if not new_tasks:
         return unheld
-    since = now
+    hold = DependencyHold(since=now, spec=new.spec, spec_version=new.spec_version, auth=new.auth)
+    must_wait = conditions_of(unheld) or start_after.deadlines(now, state, replace(old, held=hold))
+    if not (must_wait or repeated_runs.awaits_current_run(state, old, new.spec)):
+        return unheld
     if new.view.mode.api_name == "replicated":
         latest = old.requested
         count = new.view.replicas
         if old.held and latest.view.replicas != count and with_replicas(latest, count).view == new.view:
-            since = old.held.since  # scaling does not accept a dependency's rollback
+            hold = replace(hold, since=old.held.since)  # scaling does not accept a dependency's rollback
         old = adopt_spec(with_replicas(old, count), count)
-    return replace(
-        old, held=DependencyHold(since=since, spec=new.spec, spec_version=new.spec_version, auth=new.auth)
-    )
+    return replace(old, held=hold)
 
 
 def relabelled_spec(old: Service, new: Service) -> str:

@@ -121,9 +121,38 @@ def test_an_update_does_not_wait_for_a_service_that_is_down_anyway(stage):
     assert stage.named("app").held is None
 
 
+def updated(stage):
+    """Return the services whose update has been released."""
+    return {one.name for one in stage.state.services if "app:2" in one.spec}
+
+
+@pytest.mark.parametrize("link", [["db"], {"db": {"condition": "service_healthy"}}])
+def test_updates_follow_a_chain(stage, link):
+    services = {"app": {"depends_on": ["cache"]}, "cache": {"depends_on": link}, "db": {}}
+    stage.up(services)
+    stage.up({name: body | NEW_IMAGE for name, body in services.items()}, settle=False)
+    assert updated(stage) == {"s_db"}
+    for _ in range(3):
+        stage.advance(10)
+        stage.settle()
+    db, cache, app = (stage.running(stage.named(key).id)[0] for key in ("db", "cache", "app"))
+    assert updated(stage) == {"s_db", "s_cache", "s_app"}
+    assert db.version < cache.version < app.version
+
+
+def test_an_update_waits_for_a_new_dependency(stage):
+    stage.up({"app": {}})
+    stage.up({"app": NEW_IMAGE | {"depends_on": ["db"]}, "db": {}}, settle=False)
+    [task] = stage.tasks(stage.named("db").id)
+    assert build_assignment(task, stage.named("db"), stage.state).awaited
+    assert not updated(stage)
+    stage.report(task, TaskState.RUNNING)
+    assert updated(stage) == {"s_app"}
+
+
 def test_an_update_goes_on_if_the_other_does_not_return(stage):
     update_both(stage, {})
-    assert stage.advance(179).wake_at <= stage.now + 10**9
+    assert stage.advance(599).wake_at <= stage.now + 10**9
     assert stage.named("app").held
     stage.advance(1)
     assert stage.named("app").held is None

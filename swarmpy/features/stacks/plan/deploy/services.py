@@ -49,10 +49,11 @@ def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
     }
     if cycle := dependencies.find_cycle(graph):
         raise StackError("service", cycle[0], InvalidArgument(dependencies.cycle_message(cycle)))
+    graph = _with_start_order(draft, graph)
     pending = set(specs)
     while pending:  # a rejected service is tried again: it may need a port that a later one releases
         ready = [name for name in specs if name in pending and pending.isdisjoint(graph[name])]
-        ready.sort(key=lambda name: (not _waits_to_start(draft, name), _count_predecessors(draft, name)))
+        ready.sort(key=lambda name: not _waits_to_start(draft, name))
         errors: list[StackError] = []
         for name in ready:
             try:
@@ -80,17 +81,14 @@ def _waits_to_start(draft: Draft, name: str) -> bool:
     return keys is not None and bool(keys.start_after) and draft.state.service_named(name) is None
 
 
-def _count_predecessors(draft: Draft, name: str) -> int:
-    """Return how many services an existing one starts after, directly or not. Their updates are stored before
-    its own, which then sees whether it must wait.
-    """
-    if draft.state.service_named(name) is None:
-        return 0
-    after = {key.lower(): keys.start_after for key, keys in draft.stack.optional.items()}
-    found = [name.lower()]
-    for current in found:
-        found += [other for other in after.get(current, ()) if other not in found]
-    return len(found) - 1
+def _with_start_order(draft: Draft, graph: dict[str, list[str]]) -> dict[str, list[str]]:
+    """Put each existing service after those that it starts after, so that its update sees whether to wait."""
+    names = {name.lower(): name for name in graph}
+    ordered = dict(graph)
+    for name, keys in draft.stack.optional.items():
+        if name in graph and draft.state.service_named(name) is not None:
+            ordered[name] = graph[name] + [names[other] for other in keys.start_after if other in names]
+    return graph if dependencies.find_cycle(ordered) else ordered
 
 
 def _published(port: Port) -> tuple[str, int]:
