@@ -369,6 +369,7 @@ class Agent:
         """Return the handlers of the calls that the agent's own parts serve."""
         handlers = [
             *UsageStreams(self._ports.engine, self._worker.container_of).handlers(),
+            *self._worker.activity.handlers(),
             *ImageVolumeStreams(self._ports.engine, self._worker.container_of).handlers(),
             *self._volumes.handlers(),
             handle(PREPARE, self._prepare_image),

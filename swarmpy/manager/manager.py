@@ -21,6 +21,7 @@ from swarmpy.manager.membership.certificates import CertificateService
 from swarmpy.manager.membership.cut_nodes import CutNodes
 from swarmpy.manager.membership.reachability import ReachabilityChecker
 from swarmpy.manager.membership.roles import RoleManager
+from swarmpy.manager.migration_watcher import MigrationWatcher
 from swarmpy.manager.parts import ManagerContext, ManagerPart
 from swarmpy.manager.store import Store
 from swarmpy.manager.streams import StreamBroker
@@ -330,6 +331,7 @@ class Manager:
             LeaderLoop("bind-surveyor", bind_surveyor.run),
             LeaderLoop("canaries", _drive_canaries),
             LeaderLoop("update-judge", _judge_updates),
+            LeaderLoop("migration-watcher", lambda leader: MigrationWatcher(leader).run()),
             LeaderLoop("reachability", lambda _: self._reachability.run()),
         ]
         return loops + [loop for part in self._parts for loop in part.loops]

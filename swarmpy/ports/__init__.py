@@ -85,7 +85,7 @@ from swarmpy.ports.network import (
     RoutingMesh,
     SandboxWatcher,
 )
-from swarmpy.ports.sockets import Activity, HostSocket, Sockets
+from swarmpy.ports.sockets import HostSocket, Sockets
 from swarmpy.ports.streams import MAX_CHUNK_BYTES, Stream, StreamHandler
 from swarmpy.ports.system import Clock, Disk, Entropy, Instant, NodeClock
 from swarmpy.ports.transport import (
@@ -103,7 +103,6 @@ from swarmpy.ports.volumes import CopyLink, StagedVolume, VolumeError, Volumes
 
 __all__ = [
     "MAX_CHUNK_BYTES",
-    "Activity",
     "AmbiguousError",
     "AttachRequest",
     "Balancer",

@@ -6,6 +6,7 @@ from typing import Protocol
 
 from swarmpy.model.network.host_usage import HostAddress, HostRoute
 from swarmpy.model.route_probes import Answer, Probe
+from swarmpy.model.streams.activity import Activity
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,14 +22,6 @@ class HostSocket:
     port: int
     program: str = ""
     container_id: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Activity:
-    """What a container's processes have used since its start."""
-
-    cpu_seconds: float
-    disk_bytes: int
 
 
 class Sockets(Protocol):

@@ -17,6 +17,7 @@ from tests.webhook import serving
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(900)]
 
+BUSYBOX = "registry:5000/busybox"
 MIGRATE = (
     'if [ "$$VERSION" = 2 ]; then test ! -e /data/lock || exit 1; touch /data/lock; end=$$(($$(date +%s) + 150)); '
     "while [ $$(date +%s) -lt $$end ]; do echo row >/data/rows; sleep 1; done; rm /data/lock; fi; exec /bin/serve"
@@ -24,6 +25,8 @@ MIGRATE = (
 """Like Ghost, version 2 never starts again if it is stopped during its migration."""
 LISTEN_WAIT = {"io.swarmpy.listen-wait": "60s"}
 HANG = 'if [ "$$VERSION" = 2 ]; then exec sleep 9999; fi; exec /bin/serve'
+AWAIT_DATABASE = 'if [ "$$VERSION" = 2 ]; then sleep 170; fi; exec /bin/serve'
+BUSY = "while :; do echo row >/data/rows; sleep 1; done"
 COSTLY_CHECK = "head -c 30000000 /dev/zero | md5sum >/data/check; wget -qO- http://127.0.0.1/"
 
 
@@ -45,23 +48,33 @@ def test_a_migration_gets_its_time_and_a_hang_does_not(tmp_path):
         common = {"volumes": [f"{name}:/data"], "stop_grace_period": "1s"}
         return {"image": image, "command": ["sh", "-c", script], **common, **keys}
 
+    def on(node):
+        return {"deploy": {"placement": {"constraints": [f"node.hostname=={node}"]}}}
+
     def deploy(stack, image, code=0):
+        client = {"depends_on": ["db"], **on("m1")}
         check = {"test": "wget -qO- http://127.0.0.1/"}
         services = {
             "blog": writer("blog", image, MIGRATE, healthcheck=check),
             "wiki": writer("wiki", image, MIGRATE, deploy={"labels": LISTEN_WAIT}, **{"x-routes": [ROUTE]}),
         }
+        services["shop"] = writer("shop", image, AWAIT_DATABASE, healthcheck=check, **client)
+        services["db"] = writer("db", BUSYBOX, BUSY, **on("w1"))
         if stack == "hung":
-            services = {"app": writer("app", image, HANG, healthcheck={"test": COSTLY_CHECK})}
+            services = {
+                "app": writer("app", image, HANG, healthcheck={"test": COSTLY_CHECK}, **client),
+                "db": writer("db", BUSYBOX, "exec sleep 9999", **on("w1")),
+            }
         file = stack_file(tmp_path / f"{stack}.yaml", **services)
         done = ci.swarmpy("stack", "deploy", "--detach=false", "-c", file, stack, code=code, seconds=600)
         print(done.stdout, done.stderr)
         return done.stdout + done.stderr
 
-    with new_lab("migration", workers=0) as cluster, serving(webhook(cluster)) as hook:
+    with new_lab("migration", workers=1) as cluster, serving(webhook(cluster)) as hook:
         cluster.swarmpy("notify", "add", hook.url)
         ci = deployer(cluster, tmp_path, "site", "hung")
-        cluster.swarmpy("grant", "add", "site", "host=shop.test")
+        cluster.swarmpy("grant", "add", "site", "host=shop.test", "managers")
+        cluster.swarmpy("grant", "add", "hung", "managers")
         with ThreadPoolExecutor() as pool:
             list(pool.map(deploy, ("site", "hung"), (WEB_1, WEB_1)))
             site, hung = pool.map(deploy, ("site", "hung"), (WEB_2, WEB_2), (0, 1))

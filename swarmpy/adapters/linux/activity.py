@@ -9,7 +9,7 @@ from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
 
-from swarmpy.ports import Activity
+from swarmpy.model.streams.activity import Activity
 
 _PARENT, _CPU_TIMES = 1, slice(11, 15)
 """The fields of /proc/PID/stat after the name: ppid, and from utime to cstime."""

@@ -18,7 +18,8 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from swarmpy.adapters.linux import activity, host_usage, http_probe, ip_config
 from swarmpy.model.network.host_usage import HostAddress, HostRoute
 from swarmpy.model.route_probes import NOT_ASKED, Answer, Probe
-from swarmpy.ports import Activity, HostSocket, NetworkError
+from swarmpy.model.streams.activity import Activity
+from swarmpy.ports import HostSocket, NetworkError
 
 TABLES = ("tcp", "tcp6")
 _LISTEN = b"0A"

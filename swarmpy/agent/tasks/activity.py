@@ -4,56 +4,72 @@ Nothing is persisted, so after a restart of the daemon the time begins again.
 """
 
 import asyncio
-from collections.abc import Iterable
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Mapping
 
 from msgspec.structs import replace
 
 from swarmpy.agent.tasks.readiness import ProcessKey
+from swarmpy.model.calls import DONE, Done
+from swarmpy.model.streams.activity import (
+    INTERVAL,
+    READ,
+    TELL,
+    ActivityReply,
+    ActivityRequest,
+    DependenciesIdle,
+)
+from swarmpy.plan.agent.tasks.migration import IdleTime
 from swarmpy.plan.agent.tasks.model import Container
-from swarmpy.ports import Activity, Sockets
+from swarmpy.ports import Sockets
+from swarmpy.streams.calls import Handler, answer
 
 MIN_INTERVAL = 5.0
 """Seconds between two readings of one container."""
-MIN_CPU_SECONDS = 0.5
-"""Less than this is not work: a server that hangs still runs its timers, and answers its probes."""
-
-
-class _Reading(NamedTuple):
-    at: float
-    """The event loop's time."""
-    totals: Activity | None
+NEWS_LIFETIME = 3 * INTERVAL
+"""Seconds for which the leader's word on a task's dependencies holds. Without it, they count as working."""
 
 
 class ActivityMonitor:
-    """Takes its readings along with the worker's container listings."""
+    """Takes its readings along with the worker's container listings, and serves the leader's calls."""
 
-    def __init__(self, sockets: Sockets) -> None:
+    def __init__(self, sockets: Sockets, container_of: Callable[[str], Container | None]) -> None:
         self._sockets = sockets
-        self._idle: dict[ProcessKey, list[_Reading]] = {}
-        """Each process's latest reading, and before it those since which it has not worked."""
+        self._container_of = container_of
+        self._idle: dict[ProcessKey, IdleTime] = {}
+        self._news: Mapping[str, float] = {}
+        self._news_expire_at = 0.0
 
     async def update(self, containers: Iterable[Container]) -> None:
         """Read those of the containers that are due, and forget all others."""
         now = asyncio.get_running_loop().time()
         keys = [(one.id, one.pid) for one in containers if one.alive and one.pid]
-        self._idle = {key: self._idle.get(key, []) for key in keys}
-        for (_, pid), readings in self._idle.items():
-            if not readings or now - readings[-1].at >= MIN_INTERVAL:
-                totals = await self._sockets.activity(pid)
-                readings[:] = [one for one in readings if not _has_worked(one.totals, totals)]
-                readings.append(_Reading(now, totals))
+        self._idle = {key: self._idle.get(key, IdleTime()) for key in keys}
+        for key, idle in self._idle.items():
+            if not idle.readings or now - idle.readings[-1].at >= MIN_INTERVAL:
+                self._idle[key] = idle.after(now, await self._sockets.activity(key[1]))
 
     def annotate(self, container: Container) -> Container:
-        """Return the container with its idle time up to the last reading."""
-        readings = self._idle.get((container.id, container.pid))
-        return replace(container, idle_for=readings[-1].at - readings[0].at) if readings else container
+        """Return the container with its idle time up to the last reading, and that of its dependencies."""
+        idle = self._idle.get((container.id, container.pid))
+        if idle is None:
+            return container
+        is_current = asyncio.get_running_loop().time() < self._news_expire_at
+        others = self._news.get(container.task_id, 0.0) if is_current else 0.0
+        return replace(container, idle_for=idle.seconds, dependencies_idle_for=others)
 
+    def handlers(self) -> list[Handler]:
+        """Return the handlers of the calls that it serves."""
+        return [answer(READ, self._read), answer(TELL, self._take_news)]
 
-def _has_worked(before: Activity | None, after: Activity | None) -> bool:
-    """Compare two readings. A task that cannot be read is assumed to work."""
-    if before is None or after is None:
-        return True
-    # The totals fall if a process ends that nothing has waited for.
-    used = abs(after.cpu_seconds - before.cpu_seconds)
-    return used >= MIN_CPU_SECONDS or after.disk_bytes != before.disk_bytes
+    async def _read(self, request: ActivityRequest) -> ActivityReply:
+        found = {}
+        for key in request.tasks:
+            container = self._container_of(key)
+            if container and container.pid and (totals := await self._sockets.activity(container.pid)):
+                found[key] = totals
+        return ActivityReply(tasks=found)
+
+    async def _take_news(self, news: DependenciesIdle) -> Done:
+        self._news = news.tasks
+        self._news_expire_at = asyncio.get_running_loop().time() + NEWS_LIFETIME
+        return DONE

@@ -218,7 +218,7 @@ class Worker:
         self._answers = AnswerMonitor(sockets, trigger.wake)
         self._listeners = ListenerMonitor(sockets, trigger.wake)
         self._checks = EarlyChecks(engine, sockets, trigger.wake)
-        self._activity = ActivityMonitor(sockets)
+        self.activity = ActivityMonitor(sockets, self.container_of)
         self._post_start = PostStartHooks(engine, self._hook_ended, trigger.refresh)
         self._image_volumes = ImageVolumeMonitor(volumes, self.tasks, trigger.wake)
 
@@ -430,7 +430,7 @@ class Worker:
         self.polled.set()
         self.polled = asyncio.Event()
         watched = {key for key, local in self.tasks.items() if migration.is_candidate(local)}
-        await self._activity.update(one for one in self._containers if one.task_id in watched)
+        await self.activity.update(one for one in self._containers if one.task_id in watched)
 
     async def _watch_hung_engine(self) -> None:
         """Treat a listing that does not return as an outage, until cancelled."""
@@ -480,7 +480,7 @@ class Worker:
     def _annotate(self, one: Container) -> Container:
         """Return the container with its current network and socket state."""
         one = self._listeners.annotate(self._answers.annotate(self.readiness.annotate(one)))
-        one = self._activity.annotate(self._checks.annotate(one))
+        one = self.activity.annotate(self._checks.annotate(one))
         if not self._has_networks(one.task_id):
             return one
         return replace(

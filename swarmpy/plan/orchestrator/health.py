@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from swarmpy.model.images import pushed_id
-from swarmpy.model.labels import BUILT_LABEL
+from swarmpy.model.labels import BUILT_LABEL, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.limits import MAX_START_SECONDS
 from swarmpy.model.objects import HealthAction, Service, Task, TaskHealth
@@ -75,6 +75,16 @@ def may_migrate(state: ClusterState, service: Service | None, task: Task) -> boo
         return False
     is_new = container.image != service_view(service.previous_spec).task_template.container.image
     return is_new and is_only_writer(state, service, task)
+
+
+def migrates_with_dependencies(state: ClusterState, task: Task) -> bool:
+    """Return whether the task is starting, may migrate, and may have another service do that work."""
+    if task.status.state is not TaskState.STARTING or task.desired is not TaskState.RUNNING:
+        return False
+    service = state.services.get(task.service_id)
+    if service is None or not may_migrate(state, service, task):
+        return False
+    return bool(dependencies.required(service.view.labels))
 
 
 def _is_enabled(state: ClusterState) -> bool:

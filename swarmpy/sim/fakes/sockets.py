@@ -6,7 +6,8 @@ from collections.abc import Iterable, Mapping
 
 from swarmpy.model.network.host_usage import HostAddress, HostRoute
 from swarmpy.model.route_probes import NOT_ASKED, Answer, Probe
-from swarmpy.ports import Activity, HostSocket
+from swarmpy.model.streams.activity import Activity
+from swarmpy.ports import HostSocket
 from swarmpy.sim.fakes.dockerd import Dockerd
 
 POLL_LATENCY = (0.0001, 0.002)

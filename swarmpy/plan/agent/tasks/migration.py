@@ -3,15 +3,21 @@
 Many applications migrate before they listen, and do not recover from being stopped halfway: Nextcloud stays
 in maintenance mode, and Ghost keeps its lock. So a start that has run out of time goes on for as long as the
 task works, up to `MAX_START`. After that, the limit that it has missed applies.
+
+A migration that runs in a database leaves the task itself idle. So the work of the services that it depends
+on counts as its own. They may run on other nodes, so the leader reads it: `manager.migration_watcher`.
 """
 
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from swarmpy.model import status_text
+from swarmpy.model.labels import dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.limits import MAX_START_SECONDS
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.activity import Activity
 from swarmpy.plan.agent.tasks import answers, listeners, readiness
 from swarmpy.plan.agent.tasks.model import Container, LocalTask, Wait
 
@@ -19,6 +25,41 @@ IDLE_LIMIT = 120.0
 """Seconds without work after which a task is taken to hang."""
 RECHECK = 10.0
 """The timeout of the waits that go on. The task is then judged again."""
+MIN_CPU_SECONDS = 0.5
+"""Less than this is not work: a server that hangs still runs its timers, and answers its probes."""
+
+
+class Reading(NamedTuple):
+    """A task's totals, or None if they could not be read. `at` is the event loop's time."""
+
+    at: float
+    totals: Activity | None
+
+
+@dataclass(frozen=True, slots=True)
+class IdleTime:
+    """A task's latest reading, and before it those since which it has not worked."""
+
+    readings: tuple[Reading, ...] = ()
+
+    @property
+    def seconds(self) -> float:
+        """For how long the task had not worked at the latest reading."""
+        return self.readings[-1].at - self.readings[0].at if self.readings else 0.0
+
+    def after(self, at: float, totals: Activity | None) -> IdleTime:
+        """Return the idle time after one more reading."""
+        idle = (one for one in self.readings if not _has_worked(one.totals, totals))
+        return IdleTime((*idle, Reading(at, totals)))
+
+
+def _has_worked(before: Activity | None, after: Activity | None) -> bool:
+    """Compare two readings. A task that cannot be read is assumed to work."""
+    if before is None or after is None:
+        return True
+    # The totals fall if a process ends that nothing has waited for.
+    used = abs(after.cpu_seconds - before.cpu_seconds)
+    return used >= MIN_CPU_SECONDS or after.disk_bytes != before.disk_bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +79,7 @@ def extension(now: int, local: LocalTask, container: Container) -> Extension | N
     """Return how a task goes on that has missed a limit of its start. None: the usual rules apply."""
     if not is_candidate(local) or not container.pid or container.link_error:
         return None
-    if container.idle_for >= IDLE_LIMIT or now >= container.started_at + MAX_START_SECONDS * SECOND:
+    if _is_idle(local.assigned, container) or now >= container.started_at + MAX_START_SECONDS * SECOND:
         return None
     if container.health == "unhealthy":
         if local.assigned.keeps_unhealthy or now < container.started_at + container.health_grace:
@@ -47,6 +88,12 @@ def extension(now: int, local: LocalTask, container: Container) -> Extension | N
     if container.health == "healthy":
         return None
     return _overdue_wait(local.assigned, container)
+
+
+def _is_idle(assigned: AssignedTask, container: Container) -> bool:
+    if dependencies.required(assigned.service_labels) and container.dependencies_idle_for < IDLE_LIMIT:
+        return False
+    return container.idle_for >= IDLE_LIMIT
 
 
 def _overdue_wait(assigned: AssignedTask, one: Container) -> Extension | None:
