@@ -34,6 +34,7 @@ from swarmpy.plan import levels
 from swarmpy.plan.admission.tasks import split_report
 from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.cluster import disk_settings as disks
+from swarmpy.plan.dependencies.holds import changed_dependencies
 from swarmpy.plan.network.tables import have_networks_changed
 from swarmpy.plan.nodes.status import was_refused
 from swarmpy.plan.volumes import checkpoints
@@ -143,6 +144,7 @@ class Dispatcher:
         workloads = [item for item in changed if item is not None]
         nodes = {workload.node_id for workload in workloads} | changed_ids(before.nodes, after.nodes)
         services = checkpoints.changed_services(before, after)
+        services |= changed_dependencies(before, after)
         for service_id in services.union(changed_ids(before.services, after.services)):
             nodes.update(task.node_id for task in (after.task_map_of(service_id) or {}).values())
         self._wake_nodes(nodes)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from operator import is_
 
 from msgspec.structs import replace
 
@@ -16,7 +17,7 @@ from swarmpy.model.specs import endpoint_view, template_view
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.dependencies.holds import is_awaited
 from swarmpy.plan.network.gaps import NO_DUTIES, ListenerDuties, listener_duties
-from swarmpy.plan.orchestrator import completion, in_place
+from swarmpy.plan.orchestrator import completion, image_checks, in_place
 from swarmpy.plan.orchestrator.health import is_left_to_leader, may_migrate
 from swarmpy.plan.releases.lifecycle_hooks import hooks_must_pass
 from swarmpy.plan.volumes import checkpoints, replicas
@@ -74,6 +75,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         expected_answers=_expected_answers(state, service, task),
         keeps_unhealthy=is_left_to_leader(state, service, task),
         may_migrate=may_migrate(state, service, task),
+        image_check=image_checks.duty(state, service, task),
         hooks_must_pass=hooks_must_pass(state, service, task),
         predecessors=_predecessors(state, task),
         reuse=task.status.reuse,
@@ -90,6 +92,8 @@ def _desired_state(state: ClusterState, task: Task) -> TaskState:
     """Return the state that the node is told to bring the task to."""
     if task.kept or task.is_resumable:
         return TaskState.RUNNING
+    if task.reboot_wait is not None and task.desired is TaskState.RUNNING:
+        return TaskState.READY
     return TaskState.READY if checkpoints.delays_start(state, task) else task.desired
 
 
@@ -112,8 +116,8 @@ class Session:
     sent_tasks: dict[str, m.AssignedTask] = field(default_factory=dict)
     assignment_cache: dict[str, tuple[Task, Service | None, m.AssignedTask]] = field(default_factory=dict)
     """The last assignment built for each task, with the task and service it was built from."""
-    _cached_for: tuple[object, object] = None, None
-    """The cluster object and the index of dependencies with which `assignment_cache` was built."""
+    _cached_for: tuple[object, ...] = None, None, None
+    """The cluster object, and the indexes of dependencies and holds, that `assignment_cache` is for."""
     payloads: set[Reference] = field(default_factory=set)
     """Secrets and configs sent to the agent."""
     _files: dict[str, set[Reference]] = field(default_factory=dict)
@@ -164,8 +168,9 @@ class Session:
     def desired_assignments(self, state: ClusterState) -> dict[str, m.AssignedTask]:
         """Return the node's desired assignments by task ID."""
         required = state.indexes["service", "requires"]
-        is_same_cluster = self._cached_for[0] is state.cluster and self._cached_for[1] is required
-        self._cached_for = state.cluster, required
+        sources = state.cluster, required, state.indexes["service", "held"]
+        is_same_cluster = all(map(is_, self._cached_for, sources, strict=True))
+        self._cached_for = sources
         settled = self.assignment_cache if is_same_cluster else {}
         services = state.services.rows
         cache: dict[str, tuple[Task, Service | None, m.AssignedTask]] = {}
@@ -194,6 +199,8 @@ class Session:
         if entry is not None and entry[2].desired is not _desired_state(state, task):
             entry = None
         if entry is not None and entry[2].keeps_unhealthy != is_left_to_leader(state, service, task):
+            entry = None
+        if entry is not None and entry[2].image_check != image_checks.duty(state, service, task):
             entry = None
         if entry is None or entry[0] is not task or entry[1] is not service:
             entry = (task, service, build_assignment(task, service, state))
@@ -278,4 +285,4 @@ def _duties_of(task: m.AssignedTask) -> tuple[bool, int | None, bool]:
 
 def _significant_fields(task: m.AssignedTask) -> tuple[object, ...]:
     spec = (task.template, task.auth, task.endpoint, task.networks, task.service_labels)
-    return task.desired, task.keeps_unhealthy, task.may_migrate, spec
+    return task.desired, task.keeps_unhealthy, task.may_migrate, task.image_check, spec

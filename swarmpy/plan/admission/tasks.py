@@ -8,6 +8,7 @@ import posixpath
 
 from msgspec.structs import replace
 
+from swarmpy.model import codec
 from swarmpy.model.api_calls import MAX_REFUSED_CALLS, is_call_name
 from swarmpy.model.commands import ReportTasks, Result, WithdrawTask
 from swarmpy.model.ids import is_engine_hostname
@@ -19,12 +20,12 @@ from swarmpy.model.lifecycle import (
     is_valid_transition,
 )
 from swarmpy.model.limits import MAX_EXPOSED_PORTS, MAX_PROBES
-from swarmpy.model.objects import Task, TaskHealth, TaskStatus
+from swarmpy.model.objects import Service, Task, TaskHealth, TaskStatus
 from swarmpy.model.objects.tasks import WITHDRAWN_LABEL
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
-from swarmpy.plan.orchestrator import completion
+from swarmpy.plan.orchestrator import completion, image_checks
 from swarmpy.plan.volumes import missing
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -49,6 +50,7 @@ HEALTHY_RESET = 600 * SECOND
 def report(now: int, state: ClusterState, command: ReportTasks) -> Admitted:
     """Return the task changes for a status report."""
     changes: list[Change] = []
+    passed: list[Service] = []
     missed: list[tuple[Task, tuple[str, ...]]] = []
     for task_id, status in command.statuses:
         task = state.tasks.get(task_id)
@@ -64,9 +66,12 @@ def report(now: int, state: ClusterState, command: ReportTasks) -> Admitted:
         updated = _transition(now, task, stored)
         if updated is not None:
             changes.append(Put(completion.decided(state, updated), f"node reported {status.state.api_name}"))
+            if service := image_checks.first_to_pass(state, task, status):
+                passed.append(service)
             if names and task.status.state not in TERMINAL:
                 missed.append((task, names))
-    changes += completion.record_servers(state, command.node, command.statuses)
+    servers = completion.record_servers(state, command.node, command.statuses)
+    changes += image_checks.record_passes(passed, servers)
     return [*changes, *missing.record(state, missed)], Result(id=command.node)
 
 
@@ -83,12 +88,22 @@ def split_report(
         size = TASK_OVERHEAD_BYTES + len(status.err.encode())
         if task is not None:
             size += len(task.template.encode()) + len(task.endpoint.encode())
+            size += _service_bytes(state, task, status)
         if size > remaining and batches[-1]:
             batches.append([])
             remaining = MAX_BATCH_BYTES
         batches[-1].append((task_id, status))
         remaining -= size
     return tuple(tuple(batch) for batch in batches)
+
+
+def _service_bytes(state: ClusterState, task: Task, status: TaskStatus) -> int:
+    """Return the size of the task's service if the status changes that too, or else 0."""
+    service = state.services.get(task.service_id)
+    is_first_listener = status.has_listened and service is not None and not service.has_listened
+    if is_first_listener or image_checks.first_to_pass(state, task, status):
+        return len(codec.encode(service))
+    return 0
 
 
 def _transition(now: int, task: Task, status: TaskStatus) -> Task | None:

@@ -164,10 +164,7 @@ def _count(state: ClusterState, service: Service, condition: str) -> tuple[int, 
     if condition == COMPLETED:
         return counts.completed, counts.total
     if condition == HEALTHY:
-        unhealthy = sum(
-            task.service_id == service.id and task.status.unhealthy and task.status.state is TaskState.RUNNING
-            for task in state.unhealthy_tasks()
-        )
+        unhealthy = sum(map(_runs_without_health, state.tasks_of(service.id)))
         return max(0, counts.current - unhealthy), counts.total
     started = {
         task.slot_key
@@ -179,6 +176,13 @@ def _count(state: ClusterState, service: Service, condition: str) -> tuple[int, 
     }
     total = min(counts.total, 1) if service.view.is_job else counts.total
     return len(started) + progress.count_finished_slots(state, service), total
+
+
+def _runs_without_health(task: Task) -> bool:
+    """A task that started while its image's check did not count may not have passed it."""
+    status = task.status
+    is_running = task.desired is status.state is TaskState.RUNNING
+    return is_running and (status.unhealthy or status.image_check in ("pending", "failing"))
 
 
 def _has_started(task: Task) -> bool:

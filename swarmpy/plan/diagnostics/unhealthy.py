@@ -7,7 +7,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.limits import MAX_START_SECONDS
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.status_text import START_PERIOD_ADVICE
-from swarmpy.plan.orchestrator import health
+from swarmpy.plan.orchestrator import health, image_checks
 from swarmpy.plan.orchestrator.update_failures import rollback_command
 from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
@@ -58,7 +58,7 @@ def slow_start(state: ClusterState, service: Service) -> str:
                 advice += ". If the previous version cannot read that data, use 'stack rollback --data'"
             return (
                 f"the new image is slow to start: {status_text.starting_note(task.status.message)}. It gets "
-                f"up to {MAX_START_SECONDS // 60} minutes while it uses CPU or disk. {advice}"
+                f"up to {MAX_START_SECONDS // 60} minutes while it or a dependency works. {advice}"
             )
     return ""
 
@@ -71,3 +71,5 @@ def health_notes(_now: int, state: ClusterState, service: Service) -> Iterator[s
     """Yield the lines for `explain`."""
     if text := summary(state, service) or slow_start(state, service):
         yield text
+    if image_checks.has_ignored_failure(state, service):
+        yield f"{image_checks.IGNORED}: {image_checks.CURE}"

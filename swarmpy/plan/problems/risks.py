@@ -9,6 +9,7 @@ from swarmpy.model.versions import version_key
 from swarmpy.plan.allocator import addresses, pools
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.network.tables import cluster_wide_networks
+from swarmpy.plan.orchestrator import image_checks
 from swarmpy.plan.problem_types import Facts, Problem, Severity, Source
 from swarmpy.plan.problems.nodes import managers_of
 from swarmpy.plan.releases.history import stack_of
@@ -176,6 +177,14 @@ def _ways_to_choose(state: ClusterState, item: Divergence) -> str:
     )
 
 
+def ignored_checks(facts: Facts) -> Iterator[Problem]:
+    """Yield the services whose tasks run although they fail the health check of their image."""
+    for service in facts.state.services:
+        if image_checks.has_ignored_failure(facts.state, service):
+            label = "Image's health check is ignored"
+            yield of_service("health-check", service, label, image_checks.IGNORED, image_checks.CURE)
+
+
 def open_ingress(facts: Facts) -> Iterator[Problem]:
     """Yield a risk if the ingress network is in use and not isolated."""
     if cluster_wide_networks(facts.state) and not is_ingress_isolated(facts.state):
@@ -243,6 +252,7 @@ RISKS: tuple[Source, ...] = (
     unnamed_volumes,
     unshared_volumes,
     diverged_volumes,
+    ignored_checks,
     open_ingress,
     scarce_addresses,
     no_receiver,

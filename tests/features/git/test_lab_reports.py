@@ -4,6 +4,7 @@ import re
 import shlex
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from threading import Event
 
@@ -176,7 +177,10 @@ def a_project_with_an_ignored_secret_a_time_zone_ssh_and_a_worker(
 
     with subtests.test("a worker inherits the health check"):
         commit = site.project.push("Worker", {"compose.yaml": FORGE.replace("secrets:\n", WORKER % "")})
-        [line] = set(re.findall(r"inherits .* add `(.*?)`", site.ended("forge", commit, "failed")))
+        site.ended("forge", commit, "succeeded")
+        status = partial(site.cluster.swarmpy, "status", check=False)
+        wait_until(lambda: "health check is ignored" in status().stdout, 30, "it is a risk")
+        [line] = re.findall(r"`(healthcheck: .*?)`", " ".join(status().stdout.split()))
         assert "private-output" not in site.run("explain", "--since", "1h", "forge")
         cured = FORGE.replace("secrets:\n", WORKER % f", {line}")
         site.ended("forge", site.project.push("Cure", {"compose.yaml": cured}), "succeeded")

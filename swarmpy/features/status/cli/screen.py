@@ -17,8 +17,8 @@ MAX_DETAILED = 4
 MAX_PROBLEMS = 8
 """So that it stays one screen, later problems lose their details, and the rest are only counted."""
 _DETAILED = ("open", "unknown", "note")
-_LEAKS = ("cleartext", "route-bypass", "database-password")
-"""The risks that are spelled out, once each, because they expose traffic or data already."""
+_SPELLED_OUT = ("cleartext", "route-bypass", "database-password", "health-check")
+"""The risks that are spelled out, once each, because they expose traffic or data, or hide a fault."""
 _ONLY_A_POINTER = re.compile(
     r"see (the causes with )?'[^']*'|run 'swarmpy doctor' on \S+|run '[^']*' to see why"
 )
@@ -75,8 +75,8 @@ def _facts(cluster: Json) -> Iterator[tuple[str, str]]:
             yield "Snapshot", f"none: {overview.snapshot_advice(snapshot)}"
     if cluster["current"] and cluster["admin"]:
         yield "Risks", f"{overview.risks(cluster['risks'])}: swarmpy doctor --cluster"
-        leaks = {risk["kind"]: risk for risk in cluster["risks"] or () if risk["kind"] in _LEAKS}
-        for risk in leaks.values():
+        urgent = {risk["kind"]: risk for risk in cluster["risks"] or () if risk["kind"] in _SPELLED_OUT}
+        for risk in urgent.values():
             yield "", f"{risk['name']}: {risk['label']}. Fix: {risk['fix']}"
 
 

@@ -27,6 +27,7 @@ from swarmpy.plan.agent.tasks import (
     answers,
     definitions,
     hostnames,
+    image_checks,
     image_volumes,
     in_place,
     layer_databases,
@@ -223,6 +224,7 @@ def _plan_wanted(
     if storing := _store_hostname(local, container):
         return (storing,)
     if container.alive:
+        container = image_checks.as_judged(local, container)
         if not violation and (extension := migration.extension(now, local, container)):
             return (*extension.waits, *_report_starting(now, local, container, extension.note))
         if local.status.state < TaskState.RUNNING and container.pid:  # a mere listing has no exposed ports
@@ -353,6 +355,7 @@ def _next_status(
         answers=answers.merge(old.answers, container.answers),
         listeners=counted,
         unhealthy=unhealthy,
+        image_check=image_checks.to_report(local, container),
     )
 
 
