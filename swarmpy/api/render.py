@@ -213,6 +213,8 @@ def task(item: Task) -> Json:
     }
     if status.err:
         task_status["Err"] = status.err
+    elif item.reboot_wait is not None:  # as for a pending task, so that `service ps` shows it
+        task_status["Err"] = item.reboot_wait.reason
     if status.container_id:
         task_status["ContainerStatus"] = {
             "ContainerID": status.container_id,

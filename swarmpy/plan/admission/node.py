@@ -246,9 +246,16 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> Admi
     if description.disk is not None:
         description = replace(description, disk=description.disk.sanitized())
     updated = replace(node, status=new_status, description=description)
+    if _has_rebooted(node.description, description) and levels.gate_is_open(cluster_state):
+        updated = replace(updated, rebooted_at=now)
     if updated == node:
         return [], Result(id=node.id)
     return [Put(updated, command.message or f"observed as {state.api_name}")], Result(id=node.id)
+
+
+def _has_rebooted(old: NodeDescription, new: NodeDescription) -> bool:
+    """A boot ID from a restored backup is too old to tell."""
+    return bool(old.boot_id and new.boot_id) and old.boot_id != new.boot_id and not old.unconfirmed
 
 
 def record_host_alive(now: int, state: ClusterState, command: ObserveHostAlive) -> Admitted:

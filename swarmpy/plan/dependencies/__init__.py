@@ -1,1 +1,1 @@
-"""Start order: holds on a service's first start and updates, until its dependencies meet their conditions."""
+"""Start order: first starts, updates and starts after a reboot wait for a service's dependencies."""

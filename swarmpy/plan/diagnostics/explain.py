@@ -354,6 +354,8 @@ def _startup_waits(cluster_state: ClusterState, slot: Slot, task: Task) -> tuple
             names = ", ".join(item.name for item in stopping)
             limit = f"at most {stop_timeout(cluster_state, stopping) / SECOND:g} s"
             waits.append(f"waiting for {names} to stop ({reason if start_at is None else limit})")
+    if task.reboot_wait is not None:
+        return [*waits, task.reboot_wait.reason], task.reboot_wait.until
     hostname = node.hostname if node else task.node_id
     waits += _agent_waits(task, hostname, service.view.labels if service else {})
     return waits, until

@@ -17,6 +17,7 @@ from swarmpy.plan.allocator.address_queue import AddressQueue
 from swarmpy.plan.canary import tasks as canary
 from swarmpy.plan.cluster import ca_rotation, garbage, upgrade
 from swarmpy.plan.cron import planner as cron
+from swarmpy.plan.dependencies import reboots
 from swarmpy.plan.network import key_rotation
 from swarmpy.plan.orchestrator import (
     drainer,
@@ -343,6 +344,7 @@ STEPS = (
     Step(service=_run_canary, applies_to=_has_canary, volatile=_has_canary),
     Step(cluster=verdicts.plan),
     Step(service=_review_resumable, applies_to=_has_resumable, volatile=_has_resumable),
+    Step(cluster=reboots.plan),
     Step(services=addresses.allocate_vips, applies_to=_needs_vips),
     Step(nodes=addresses.allocate_nodes),
     Step(unallocated=addresses.allocate_tasks),

@@ -52,6 +52,7 @@ class ServiceHealth:
     slow_start: str
     pending: str
     volume_wait: str
+    reboot_wait: str
     stopped: str
     """Why tasks are missing although none is failing or pending."""
     held: Wait | None
@@ -150,7 +151,7 @@ class ServiceHealth:
         if self.finished == total:
             return Status("idle", "Exited")
         if self.counts.running + self.finished < total:
-            return Status("busy", "Starting")
+            return Status("busy", "Starting", self.reboot_wait)
         return Status("ok", "Healthy")
 
 
@@ -178,6 +179,7 @@ def assess(now: int, state: ClusterState, service: Service) -> ServiceHealth:
         slow_start=unhealthy.slow_start(state, service),
         pending=next((task.status.err for task in live if task.status.state < TaskState.ASSIGNED), ""),
         volume_wait=next(filter(None, (_volume_wait(state, service, task) for task in live)), ""),
+        reboot_wait=next((task.reboot_wait.reason for task in live if task.reboot_wait), ""),
         stopped=_why_stopped(now, tasks, live, counts.total - finished)
         if is_short and not is_migrating
         else "",
