@@ -670,6 +670,32 @@ def counter(node: RealNode, word: str) -> int:
 
 
 @pytest.mark.root
+def test_a_local_endpoint_keeps_its_mac_while_a_remote_one_sends_from_it(real: RealSite) -> None:
+    real.run(joined(real))
+    here = real.nodes[0]
+    moved = VethPort("e2", NET, derive_mac("task1"), 1450)
+    assert real.delivered("s0", NET, "10.20.0.11") == "s1"
+
+    async def move() -> None:
+        await here.overlay.update_neighbors(NET, [], [Neighbor(moved.mac, ADDRESSES[1], ("10.20.0.11",))])
+        await here.overlay.add_veth(moved)
+
+    real.run(move())
+    here.enter(NET, moved.endpoint_id, "s2", ("10.20.0.11/24",))
+    with (
+        real.socket(real.nodes[1], "s1", socket.AF_INET, socket.SOCK_DGRAM) as lost,
+        real.socket(here, "s2", socket.AF_INET, socket.SOCK_DGRAM) as server,
+        real.socket(here, "s0", socket.AF_INET, socket.SOCK_DGRAM) as client,
+    ):
+        client.bind(("10.20.0.10", 7002))
+        lost.sendto(b"late", ("10.20.0.10", 7002))
+        assert client.recv(16) == b"late"
+        server.bind(("10.20.0.11", 7002))
+        client.sendto(b"query", ("10.20.0.11", 7002))
+        assert server.recv(16) == b"query"
+
+
+@pytest.mark.root
 def test_tcp_round_trip(real: RealSite) -> None:
     real.run(joined(real))
     for family, address in ((socket.AF_INET, "10.20.0.11"), (socket.AF_INET6, "fd20::11")):

@@ -96,6 +96,11 @@ def test_a_server_keeps_its_address_through_moves_and_a_lost_node(tmp_path):
         wait_for_answers(cluster, "w1")
         assert "only one task at a time" in deployer.run("service", "scale", "s_server=2", code=1)
 
+        # After a crash, the container starts again.
+        (container,) = cluster.container_ids("s_peer", "m1")
+        cluster.engine("kill", container, node="m1")
+        wait_until(lambda: cluster.container_ids("s_peer", "m1") and cluster.tasks("s_peer"), 60, "a restart")
+
         # Docker's CLI keeps the addresses, and the task moves to the node of a client.
         move = ("--constraint-rm", "node.labels.dns==true", "--constraint-add", "node.hostname==w2")
         cluster.docker("service", "update", "--detach", *move, "s_server")

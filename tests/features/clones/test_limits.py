@@ -69,6 +69,16 @@ def view(harness, name):
     return harness.state.service_named(name).requested.view
 
 
+def test_a_clone_gets_no_fixed_address(clone):
+    web = "{image: 'web:1', dns: 10.9.0.2, networks: {default: {ipv4_address: 10.9.0.2}}}"
+    clone.push(
+        f"services: {{web: {web}}}\nnetworks: {{default: {{ipam: {{config: [subnet: 10.9.0.0/24]}}}}}}"
+    )
+    template = view(clone, "s_web").task_template
+    assert (len(template.networks), template.has_fixed_address) == (1, False)
+    assert not template.container.dns_config.nameservers
+
+
 def edit(harness, change, name="s_web"):
     service = harness.state.service_named(name)
     spec = parse_spec(service.spec)

@@ -1,6 +1,7 @@
 """`ipv4_address` and `ipv6_address`, from the file to the network table."""
 
 import json
+import random
 
 import msgspec
 import pytest
@@ -150,6 +151,45 @@ def test_the_address_leaves_a_lost_node_and_stays_away_when_that_returns(stage):
     stage.set_node(hostname, state=NodeState.READY)
     assert stage.state.tasks[old.id].status.state is TaskState.RUNNING
     assert stage.reached(A).id == new.id
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_one_task_is_reached_at_the_address_whatever_happens(stage, seed):
+    rng = random.Random(seed)
+    small = {"ipam": {"config": [{"subnet": "10.9.0.0/26"}]}}
+
+    def redeploy(replicas):
+        keys = {"image": f"app:{rng.randrange(3)}", "environment": [f"V={rng.randrange(3)}"]}
+        services = {"a": at(A, deploy={"replicas": replicas}, **keys), "b": ANY | keys}
+        stage.up(services, small, settle=False)
+
+    redeploy(1)
+    for _ in range(60):
+        name = rng.choice(("m1", "w1", "w2"))
+        running = [task for task in stage.state.tasks if task.status.state is TaskState.RUNNING]
+        match rng.randrange(7):
+            case 0:
+                redeploy(rng.choice((0, 1, 1, 1)))
+            case 1:
+                stage.set_node(name, state=rng.choice((NodeState.DOWN, NodeState.READY, NodeState.READY)))
+            case 2:
+                stage.set_node(name, availability=rng.choice(("drain", "active", "active")))
+            case 3 if running:
+                stage.report(rng.choice(running), TaskState.FAILED, "exit 1")
+            case 4:
+                stage.advance(6)
+            case _:
+                stage.run_agents()
+        endpoints = stage.table().endpoints
+        holders = [stage.state.tasks[one.id] for one in endpoints if A in one.addresses]
+        assert [task.service_name for task in holders] in ([], ["s_a"])
+        assert len({one.mac for one in endpoints}) == len(endpoints)
+        assert all(one.addresses for one in endpoints if one.serving and not one.node_down)
+    for name in ("m1", "w1", "w2"):
+        stage.set_node(name, state=NodeState.READY, availability="active")
+    redeploy(1)
+    stage.settle()
+    assert stage.reached(A).status.state is TaskState.RUNNING
 
 
 @pytest.mark.parametrize(
