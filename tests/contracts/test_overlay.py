@@ -674,7 +674,6 @@ def test_a_local_endpoint_keeps_its_mac_while_a_remote_one_sends_from_it(real: R
     real.run(joined(real))
     here = real.nodes[0]
     moved = VethPort("e2", NET, derive_mac("task1"), 1450)
-    assert real.delivered("s0", NET, "10.20.0.11") == "s1"
 
     async def move() -> None:
         await here.overlay.update_neighbors(NET, [], [Neighbor(moved.mac, ADDRESSES[1], ("10.20.0.11",))])
@@ -688,11 +687,12 @@ def test_a_local_endpoint_keeps_its_mac_while_a_remote_one_sends_from_it(real: R
         real.socket(here, "s0", socket.AF_INET, socket.SOCK_DGRAM) as client,
     ):
         client.bind(("10.20.0.10", 7002))
-        lost.sendto(b"late", ("10.20.0.10", 7002))
-        assert client.recv(16) == b"late"
         server.bind(("10.20.0.11", 7002))
-        client.sendto(b"query", ("10.20.0.11", 7002))
-        assert server.recv(16) == b"query"
+        for _ in range(2):  # the second query needs no ARP reply, from which the bridge would learn
+            lost.sendto(b"late", ("10.20.0.10", 7002))
+            assert client.recv(16) == b"late"
+            client.sendto(b"query", ("10.20.0.11", 7002))
+            assert server.recv(16) == b"query"
 
 
 @pytest.mark.root

@@ -102,6 +102,15 @@ def test_productions_service_names_mean_the_previews_own(h):
     assert [one.get("Aliases") for one in db["TaskTemplate"]["Networks"]] == [["db", "shop_db"], None]
 
 
+def test_productions_fixed_addresses_are_left_out(h):
+    spec = service(CART, "shop.test,port=80", DNSConfig={"Nameservers": ["10.9.0.2"]})
+    spec["TaskTemplate"]["Networks"] = [
+        {"Target": "n", "DriverOpts": {"io.swarmpy.ipv4-address": "10.9.0.2"}}
+    ]
+    assert ["10.9.0.2" in note for note in confine(h, spec)] == [True, True]
+    assert "10.9.0.2" not in str(spec)
+
+
 def test_labels_for_other_proxies_are_left_out(h):
     spec = service(CART, Labels={"traefik.enable": "true", "team": "a"})
     spec["Labels"]["caddy"] = "shop.test"
