@@ -40,6 +40,6 @@ def _dependencies(services: Section, key: str) -> list[str]:
     service = services[key]
     names = [*service.get("depends_on", ()), *volumes_from.sources(services, key)]
     names += (link.partition(":")[0] for link in service.get("links", ()))
-    if (mode := service.get("network_mode", "")).startswith("service:"):
-        names.append(mode.removeprefix("service:"))
+    modes = (service.get(namespace) or "" for namespace in ("network_mode", "pid", "ipc"))
+    names += (mode.removeprefix("service:") for mode in modes if mode.startswith("service:"))
     return [name for name in dict.fromkeys(names) if name in services]

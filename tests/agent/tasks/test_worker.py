@@ -38,6 +38,22 @@ def test_task_lifecycle() -> None:
     rig.run(scenario)
 
 
+def test_only_the_first_refused_calls_are_reported_and_they_outlast_the_task() -> None:
+    rig = AgentRig()
+    calls = ("GET /volumes", "GET /swarm", "GET /secrets", "GET /configs")
+
+    async def scenario() -> None:
+        await run_tasks(rig, "t1")
+        for call in (calls[0], *calls):
+            rig.agent.record_refusal("t1", call)
+        rig.agent.record_refusal("unknown", calls[0])
+        await rig.wait_until(lambda: rig.leader.statuses["t1"].refused_calls == calls[:3])
+        await rig.leader.assign(make_task("t1", SHUTDOWN))
+        assert (await rig.wait_for_state("t1", "shutdown")).refused_calls == calls[:3]
+
+    rig.run(scenario)
+
+
 def test_ready_waits_for_running() -> None:
     rig = AgentRig()
 
