@@ -152,10 +152,10 @@ def test_keys_have_the_effect_that_they_have_in_compose(debian13_cluster: Cluste
 
 @pytest.mark.full
 def test_a_one_off_service_that_kept_restarting_ends(debian13_cluster: Cluster, tmp_path: Path) -> None:
-    """0.2.0 ignored `restart: "no"`."""
+    """Docker's CLI gives it Swarm's restart policy."""
     cluster, file = debian13_cluster, tmp_path / "compose.yaml"
     file.write_text(f"services:\n  once:\n    image: {BUSYBOX}\n    command: sleep 1\n")
-    cluster.swarmpy("stack", "deploy", "--detach", "-c", str(file), "old")
+    cluster.docker("stack", "deploy", "--detach", "-c", str(file), "old")
     wait_until(lambda: len(task_ids(cluster, "old_once")) > 1, 60, "the service is restarted")
     file.write_text(file.read_text() + '    restart: "no"\n')
     assert "Updating service old_once" in cluster.swarmpy("stack", "deploy", "-c", str(file), "old").stdout
