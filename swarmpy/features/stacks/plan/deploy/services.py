@@ -224,11 +224,13 @@ def _update(draft: Draft, old: Service, spec: dict[str, Any], auth: str, placeme
     command = c.UpdateService(service=old.id, version=old.version, spec=compact_json(spec), auth=auth)
     draft.admit("service", desired.name, "update", command)
     changed = draft.steps[-1].differences
-    is_job = old.runs is None and is_unscheduled_job(desired)
+    is_same_job = (
+        old.runs is None and is_unscheduled_job(desired) and not jobs.changes_work(changed, placement)
+    )
     has_new_auth = auth not in ("", old.auth)
-    if reason := restarted or _reason_to_update(draft, old, is_job=is_job):
+    if reason := restarted or _reason_to_update(draft, old, is_same_job=is_same_job):
         draft.amend(notes=(reason,))
-    elif is_job and not draft.stack.exact_files and not jobs.changes_work(changed, placement):
+    elif is_same_job and not draft.stack.exact_files:
         changed = tuple(filter(jobs.is_label, changed))
         if (changed or has_new_auth) and gate_is_open(before):
             _keep_run(draft, before, old, command)
@@ -264,7 +266,7 @@ def _restarted_dependency(draft: Draft, name: str) -> str:
     return ""
 
 
-def _reason_to_update(draft: Draft, old: Service, *, is_job: bool) -> str:
+def _reason_to_update(draft: Draft, old: Service, *, is_same_job: bool) -> str:
     """Return what an update does even if the spec is unchanged, or ""."""
     if old.update is not None and old.update.state in update.PAUSED_STATES and not old.update.by_user:
         if draft.state.services[old.id].update == old.update:
@@ -273,7 +275,7 @@ def _reason_to_update(draft: Draft, old: Service, *, is_job: bool) -> str:
                 f"'swarmpy service update --force {old.name}' tries it again"
             )
         return "its paused update is resumed"
-    if not is_job:
+    if not is_same_job:
         return ""
     return jobs.reason_to_repeat(draft.state, old) or draft.due_steps.get(old.name.lower(), "")
 
