@@ -1,11 +1,10 @@
 """Service keys that become container labels: the hooks, and the Engine's options such as `pid`."""
 
 import json
-import re
 from typing import Any
 
-from swarmpy.compose import keys, shortforms
-from swarmpy.compose.errors import ComposeError, quote
+from swarmpy.compose import keys, namespaces, shortforms
+from swarmpy.compose.errors import ComposeError
 from swarmpy.compose.readers import Reader, Section, boolean, lenient, pairs, parsed, sequence, string
 from swarmpy.compose.scope import omit_empty
 from swarmpy.model.labels import lifecycle_hooks
@@ -18,23 +17,13 @@ _DEFAULTS = {
     "cpu_shares": ("0",),
 }
 """The values that ask for what happens anyway."""
-_JOINS = re.compile(r"(service|container):.*")
-_JOIN_ADVICE = {
-    "network_mode": (
-        "remove it, and reach the other service by its name. For a VPN, put this service only on a network "
-        "with `internal: true` and use the VPN's service as its proxy, or run both in one container"
-    ),
-    "pid": "run both in one container",
-    "ipc": "run both in one container, or give both `ipc: host` and one node",
-}
-"""The keys that can name another container's namespace. Tasks share none, as each may be on any node."""
 
 
 def _option(option: Option) -> Reader:
     def parse(text: str) -> str:
         if text in ("", *_DEFAULTS.get(option.key, ())):
             return ""
-        if not (option.accepts(text) or (option.key in _JOIN_ADVICE and _JOINS.fullmatch(text))):
+        if not (option.accepts(text) or (option.key in namespaces.KEYS and namespaces.names_another(text))):
             raise ValueError(text)
         return text
 
@@ -54,17 +43,13 @@ FIELDS: dict[str, Reader] = {
 }
 
 
-def check_namespaces(name: str, service: Section) -> None:
-    """Raise ComposeError if the service asks for a namespace of another container."""
-    for key, advice in _JOIN_ADVICE.items():
-        if _JOINS.fullmatch(service.get(key, "")):
-            text = f"services.{name}.{key} {quote(service[key])} is not supported: {advice}"
-            raise ComposeError(service.at(key), text)
-
-
 def labels(service: Section) -> dict[str, str]:
     """Return the labels that the service's keys stand for. Raises ComposeError."""
-    found = {option.label: service[option.key] for option in OPTIONS if service.get(option.key)}
+    found = {
+        option.label: service[option.key]
+        for option in OPTIONS
+        if option.accepts(service.get(option.key) or "")
+    }
     for key, label in _HOOKS.items():
         if not service.get(key):
             continue

@@ -1,12 +1,12 @@
 """`depends_on`: checking it against the selected services, and converting it to the service label.
 
-Its list form, `links` and `volumes_from` only delay starts, and a problem with that is never an error.
+Its list form, `links`, `volumes_from` and `service:NAME` only delay starts. A problem with that is no error.
 """
 
 from collections.abc import Collection, Iterator
 from typing import Any
 
-from swarmpy.compose import volumes_from
+from swarmpy.compose import namespaces, volumes_from
 from swarmpy.compose.context import Context
 from swarmpy.compose.errors import ComposeError, message, quote, suggest
 from swarmpy.compose.readers import Section
@@ -139,6 +139,7 @@ def _listed(services: Section, name: str) -> Iterator[tuple[str, str]]:
     """Yield the key and the service of each entry that only delays starts."""
     service = services[name]
     yield from (("volumes_from", key) for key in volumes_from.sources(services, name) if key in services)
+    yield from namespaces.owners(services, name).items()
     yield from (("depends_on", target) for target in service.get("depends_on", ()))
     yield from (("links", link.partition(":")[0]) for link in service.get("links", ()))
 

@@ -16,6 +16,7 @@ from swarmpy.compose.context import Context, display_name, read_bytes
 from swarmpy.compose.document import Node
 from swarmpy.compose.envfile import read_dotenv
 from swarmpy.compose.errors import ComposeError, message, quote
+from swarmpy.compose.namespaces import names_another
 from swarmpy.compose.readers import Reader, Section, integer, lenient, parsed, sequence, string
 from swarmpy.compose.scope import omit_empty
 from swarmpy.model.syntax import grammar
@@ -131,7 +132,7 @@ FIELDS: dict[str, Reader] = {
     "network_mode": lenient(
         checked(
             re.compile(r"|host|none|bridge|default|(service|container):.*").fullmatch,
-            "only `host` and `none` are supported, so the service joins `networks`",
+            "only `host`, `none` and `service:NAME` are supported, so the service joins `networks`",
         )
     ),
     "scale": lenient(integer()),
@@ -228,7 +229,7 @@ def _cpu_quota(service: Section, spec: Json) -> Any:
 
 
 def _network_mode(service: Section, spec: Json) -> Any:
-    if service["network_mode"] == "none":
+    if service["network_mode"] == "none" or names_another(service["network_mode"]):
         return [{"Target": "none"}]
     if service["network_mode"] != "host":
         return dig(spec, "TaskTemplate.Networks")

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from swarmpy.compose import volumes_from
+from swarmpy.compose import namespaces, volumes_from
 from swarmpy.compose.errors import ComposeError, quote, suggest
 from swarmpy.compose.readers import Section
 
@@ -40,6 +40,5 @@ def _dependencies(services: Section, key: str) -> list[str]:
     service = services[key]
     names = [*service.get("depends_on", ()), *volumes_from.sources(services, key)]
     names += (link.partition(":")[0] for link in service.get("links", ()))
-    modes = (service.get(namespace) or "" for namespace in ("network_mode", "pid", "ipc"))
-    names += (mode.removeprefix("service:") for mode in modes if mode.startswith("service:"))
+    names += namespaces.owners(services, key).values()
     return [name for name in dict.fromkeys(names) if name in services]

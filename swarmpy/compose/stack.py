@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.compose import addresses, container_labels, equivalents, keys, optional, routes
+from swarmpy.compose import addresses, equivalents, keys, namespaces, optional, routes
 from swarmpy.compose.build import image_name
 from swarmpy.compose.context import read_bytes
 from swarmpy.compose.errors import ComposeError, message, quote
@@ -54,7 +54,8 @@ def convert(project: Project, namespace: str, routed: Collection[str] = ()) -> S
         spec = _add_service(name, service, scope, stack)
         _drop_implied_update(spec, service, is_routed=name in routed)
         on_host = not service.get("networks") and spec["TaskTemplate"]["Networks"] == [{"Target": "host"}]
-        if on_host or service.get("network_mode") == "none":
+        mode = service.get("network_mode") or ""
+        if on_host or mode == "none" or namespaces.names_another(mode):
             continue
         for key, attachment in service_networks(service).items():
             networks.setdefault(key, scope.definition("networks", key, attachment.where))
@@ -62,6 +63,8 @@ def convert(project: Project, namespace: str, routed: Collection[str] = ()) -> S
         project.problems.add(copied)
     addresses.check(project)
     specs = dict(zip(project.model["services"], stack.services, strict=True))
+    inactive = dict(zip(project.inactive_names, project.inactive, strict=True))
+    namespaces.apply(project.model["services"], inactive, specs)
     stack.optional = optional.convert(project, scope, specs, stack.warnings)
     for kind, bodies, definitions in (
         ("network", stack.networks, networks),
@@ -104,7 +107,6 @@ def _drop_implied_update(spec: dict[str, Any], service: Section, *, is_routed: b
 
 def _add_service(name: str, service: Section, scope: Scope, stack: Stack) -> dict[str, Any]:
     keys.check_service(name, service)
-    container_labels.check_namespaces(name, service)
     named = service.clone()
     named["image"] = image_name(name, service, scope.namespace)
     spec = service_spec(name, named, scope)

@@ -23,6 +23,7 @@ _CONTAINER_KEYS = {
     "Labels": "labels",
     "Labels[io.swarmpy.device-cgroup-rules]": "device_cgroup_rules",
     "Labels[io.swarmpy.devices]": "devices",
+    "Labels[io.swarmpy.namespaces-from]": "network_mode",
     "Labels[io.swarmpy.post-start]": "post_start",
     "Labels[io.swarmpy.pre-stop]": "pre_stop",
     "Labels[io.swarmpy.privileged]": "privileged",

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.model.labels import TEMPORARY_LABEL, dependencies
+from swarmpy.model.labels import TEMPORARY_LABEL, dependencies, namespaces
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network import fixed
 from swarmpy.model.objects import (
@@ -135,6 +135,13 @@ def _by_fixed_address(item: Service) -> tuple[str, ...]:
     return tuple(sorted({one.target for one in attachments if fixed.addresses(one.driver_opts)}))
 
 
+def _by_namespace_owner(item: Service) -> tuple[str, ...]:
+    if namespaces.LABEL not in item.spec:
+        return ()
+    owner = namespaces.shared_by(item.view.task_template.container.labels).owner
+    return (owner.lower(),) if owner else ()
+
+
 def _by_canary_state(item: Service) -> tuple[str, ...]:
     if not item.canary:
         return ()
@@ -155,6 +162,7 @@ SERVICE: Kind[Service] = Kind(
         "held": lambda item: ("",) if item.held else (),
         "halted": lambda item: ("",) if item.halted_by else (),
         "requires": _by_requirement,
+        "joins": _by_namespace_owner,
         "temporary": lambda item: ("",) if TEMPORARY_LABEL in item.spec and item.view.is_temporary else (),
         "canary": _by_canary_state,
         "judged": lambda item: ("",) if (item.update or item.traffic_check) and item.view.routes else (),

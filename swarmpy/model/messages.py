@@ -62,6 +62,8 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Network attachments. Their network tables are sent before the task."""
     generic: tuple[Resource, ...] = ()
     """Generic resources assigned to the task."""
+    joins: str = ""
+    """ID of the task whose namespaces it shares."""
     job: bool = False
     may_complete: bool = False
     """Whether to watch if it listens, and if its exit is its own; see `plan.orchestrator.completion`."""

@@ -18,6 +18,7 @@ CONSTRAINTS_NOT_SATISFIED = "scheduling constraints not satisfied"
 MESSAGE_ROLLED_BACK = "update rolled back"
 """Begins the message of a rollback that a failure has started."""
 MESSAGE_MAY_HAVE_MIGRATED = "it was not rolled back, because the new image may have migrated the data in"
+MESSAGE_LEFT_NAMESPACES = "shut down with the task whose namespaces it shares"
 CLEAN_EXIT = "exit code 0"
 """The cause that the API gives for a crash loop whose tasks end without an error."""
 START_PERIOD_ADVICE = "if the start needs longer, set the health check's start_period"
@@ -37,9 +38,16 @@ PHRASES = (
 _EXIT = re.compile(r"^task: non-zero exit \(-?\d+\): ")
 
 PendingReason = Literal[
-    "volume-busy", "volume-blocked", "resources", "host-port", "max-replicas", "constraints", "other"
+    "volume-busy",
+    "volume-blocked",
+    "service-busy",
+    "resources",
+    "host-port",
+    "max-replicas",
+    "constraints",
+    "other",
 ]
-"""The wait for a busy volume ends by itself, and that for a blocked one needs a person."""
+"""The wait for a busy volume or service ends by itself, and that for a blocked volume needs a person."""
 VOLUME_REASONS: tuple[PendingReason, ...] = ("volume-busy", "volume-blocked")
 UpdateReason = Literal["rolled-back", "may-have-migrated", "other"]
 
@@ -53,7 +61,7 @@ _FILTER_REASONS: dict[str, PendingReason] = {
 
 
 def volume_wait_error(subject: str, remedy: str) -> str:
-    """Return the error of a task that waits for `subject`, which begins with "volume" and has no colon."""
+    """Return the error of a task that waits for `subject`, which has no colon."""
     return f"{_WAITING} {subject}: {remedy}" if remedy else f"{_WAITING} {subject}"
 
 
@@ -66,6 +74,8 @@ def pending_reason(error: str) -> PendingReason:
     """Return why a task with this error has no node."""
     if error.startswith(f"{_WAITING} volume "):
         return "volume-busy" if without_remedy(error) == error else "volume-blocked"
+    if error.startswith(f"{_WAITING} service "):
+        return "service-busy" if without_remedy(error) == error else "other"
     for phrase, reason in _FILTER_REASONS.items():
         if phrase in error:
             return reason

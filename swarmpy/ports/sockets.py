@@ -42,6 +42,9 @@ class Sockets(Protocol):
         any Unix socket listens on a path. Return None if the namespace cannot be read.
         """
 
+    async def owns_listener(self, pid: int) -> bool:
+        """Return whether the process's container has a TCP listener. Others may share its namespace."""
+
     async def activity(self, pid: int) -> Activity | None:
         """Return the totals of the process and its descendants, or None if they cannot be read."""
 

@@ -184,6 +184,10 @@ class ClusterState:
         """Return the services that depend on the one named `name`, or start after it, in no set order."""
         return list(self.indexes["service", "requires"].get(name.lower(), {}).values())
 
+    def services_joining(self, name: str) -> list[Service]:
+        """Return the services that ask for the namespaces of the one named `name`, in no set order."""
+        return list(self.indexes["service", "joins"].get(name.lower(), {}).values())
+
     def service_named(self, name: str) -> Service | None:
         """Return the service named `name` (case-insensitive)."""
         return self.named(SERVICE, name)

@@ -105,7 +105,9 @@ def test_a_key_that_is_not_applied_is_named_unless_it_has_no_meaning(section, na
     "body", ["network_mode: service:b", "pid: container:b", "ipc: service:b", "use_api_socket: true"]
 )
 def test_a_refused_key_counts_only_in_a_selected_service(body):
-    with pytest.raises(ComposeError, match=r"compose.yaml:4: services\.a\.\w+ .*is not supported"):
+    with pytest.raises(
+        ComposeError, match=r"compose.yaml:4: services\.a\.\w+ .*(is not supported|names no service)"
+    ):
         stack_of(service(body))
     assert stack_of(service(f"{body}\nprofiles: [local]") + "  b: {image: i}").warnings == []
 

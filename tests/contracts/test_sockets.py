@@ -55,10 +55,13 @@ PORTS = frozenset({80, 81})
 
 
 class Program:
-    """A real process in its own network namespace."""
+    """A real process in its own network namespace, or in that of the process that it `joins`."""
 
-    def __init__(self) -> None:
-        command = ["unshare", "--net", sys.executable, "-c", PROGRAM]
+    def __init__(self, joins: int = 0) -> None:
+        prefix = (
+            ["nsenter", "--net", f"--target={joins}", "unshare", "--mount"] if joins else ["unshare", "--net"]
+        )
+        command = [*prefix, sys.executable, "-c", PROGRAM]
         pipe = subprocess.PIPE
         self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True)
         assert self._process.stdout is not None
@@ -131,6 +134,22 @@ def test_listeners_are_found_per_namespace(world: str) -> None:
         one.opens(81)
         assert await seen.listening_ports(asked) == {one.pid: PORTS, other.pid: frozenset({81})}
         assert await seen.listening_ports({}) == {}
+
+    run_scenario(world, scenario)
+
+
+@pytest.mark.parametrize("world", [pytest.param("real", marks=pytest.mark.root), "simulated"])
+def test_a_container_owns_only_its_own_listeners(world: str) -> None:
+    async def scenario(seen: Sockets, one: Any_, other: Any_) -> None:
+        sharer = Program(joins=one.pid) if isinstance(one, Program) else other
+        try:
+            one.opens(80)
+            assert [await seen.owns_listener(item.pid) for item in (one, sharer)] == [True, False]
+            sharer.opens(81)
+            assert await seen.owns_listener(sharer.pid)
+        finally:
+            sharer.end()
+        assert not await seen.owns_listener(sharer.pid)
 
     run_scenario(world, scenario)
 

@@ -128,6 +128,7 @@ from swarmpy.model.labels import (
     disks,
     engine_options,
     lifecycle_hooks,
+    namespaces,
     rebalance,
     reboot,
     releases,
@@ -1324,6 +1325,12 @@ def volumes_to_leave(text: str) -> None:
 def volume_lenders(text: str) -> None:
     lenders = parse_lenders({FROM_LABEL: text})
     assert all(name in text and "," not in name for name in lenders)
+
+
+@target(_joined("vpn", ":", ",", "network", "pid", "ipc", " ", "-", "²"))
+def shared_namespaces(text: str) -> None:
+    shared = namespaces.shared_by({namespaces.LABEL: text})
+    assert not shared.owner or namespaces.parse(str(shared)) == shared
 
 
 @target(_joined("db", "Job_1", ":", ",", "started", "healthy", "completed", " ", "-", "²"))

@@ -120,7 +120,7 @@ def _find_owners(inodes: set[int]) -> dict[int, _Owner | None]:
     for pid in (own, *sorted((int(name) for name in os.listdir("/proc") if name.isdigit()), reverse=True)):
         with suppress(FileNotFoundError, ProcessLookupError, PermissionError):  # it exited, or is hidden
             if pid == own or os.readlink(f"/proc/{pid}/ns/net") == namespace:
-                for target in missing.keys() & _descriptors(pid):
+                for target in missing.keys() & descriptors(pid):
                     owner = None if pid == own else _identify(pid)
                     owners[missing.pop(target)] = owner
         if not missing:
@@ -128,7 +128,8 @@ def _find_owners(inodes: set[int]) -> dict[int, _Owner | None]:
     return owners
 
 
-def _descriptors(pid: int) -> set[str]:
+def descriptors(pid: int) -> set[str]:
+    """Return what a process has open, such as "socket:[INODE]". Raises OSError."""
     targets: set[str] = set()
     for name in os.listdir(f"/proc/{pid}/fd"):
         with suppress(FileNotFoundError):

@@ -12,8 +12,10 @@ import os
 import re
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from itertools import takewhile
 
 from swarmpy.adapters.linux import activity, host_usage, http_probe, ip_config
 from swarmpy.model.network.host_usage import HostAddress, HostRoute
@@ -51,6 +53,13 @@ class ProcSockets:
             return await asyncio.to_thread(_count_listeners, pid)
         except OSError:
             return None
+
+    async def owns_listener(self, pid: int) -> bool:
+        """See `Sockets.owns_listener`."""
+        try:
+            return await asyncio.to_thread(_owns_listener, pid)
+        except OSError:
+            return False
 
     async def activity(self, pid: int) -> Activity | None:
         """See `Sockets.activity`."""
@@ -117,6 +126,22 @@ def _count_listeners(pid: int) -> int:
     ports = {port for table in TABLES for _, port in _listeners(pid, table)}
     with open(f"/proc/{pid}/net/unix", "rb") as lines:
         return len(ports) + int(any(map(_UNIX_LISTENER.match, lines)))
+
+
+def _owns_listener(pid: int) -> bool:
+    """A container's processes are those in its mount namespace. Raises OSError."""
+    listeners: set[str] = set()
+    for table in TABLES:
+        with suppress(FileNotFoundError), open(f"/proc/{pid}/net/{table}", "rb") as lines:
+            next(lines, b"")  # header line
+            rows = takewhile(lambda row: row[3] == _LISTEN, map(bytes.split, lines))
+            listeners.update(f"socket:[{int(row[9])}]" for row in rows)
+    mounts = os.readlink(f"/proc/{pid}/ns/mnt")
+    for other in map(int, filter(str.isdecimal, os.listdir("/proc"))):
+        with suppress(FileNotFoundError, ProcessLookupError, PermissionError):  # it exited, or is hidden
+            if os.readlink(f"/proc/{other}/ns/mnt") == mounts and listeners & host_usage.descriptors(other):
+                return True
+    return False
 
 
 def _bound_addresses(pid: int, port: int) -> list[IPv4Address | IPv6Address]:

@@ -12,8 +12,9 @@ from math import inf
 
 from msgspec.structs import replace
 
+from swarmpy.model.labels.namespaces import NETWORK, shared_by
 from swarmpy.model.lifecycle import TERMINAL
-from swarmpy.model.specs import SECOND, template_view
+from swarmpy.model.specs import SECOND, TaskTemplate, template_view
 from swarmpy.plan.agent.tasks.model import Container, LocalTask
 from swarmpy.ports import NodeClock, Sockets
 
@@ -92,17 +93,19 @@ class CompletionMonitor:
         return replace(container, is_own_exit=True)
 
     async def _await_listener(self, local: LocalTask, age: float) -> None:
-        on_host = any(one.target == "host" for one in template_view(local.assigned.template).networks)
-        while not await self._listens(self._container_of(local.id), on_host=on_host):
+        template = template_view(local.assigned.template)
+        while not await self._listens(self._container_of(local.id), template):
             interval = min(max(MIN_INTERVAL, age * INTERVAL_SHARE), MAX_INTERVAL)
             await asyncio.sleep(interval)
             age += interval
         self._wake()
 
-    async def _listens(self, container: Container | None, *, on_host: bool) -> bool:
+    async def _listens(self, container: Container | None, template: TaskTemplate) -> bool:
         if container is None or not container.alive:
             return False
-        if not on_host:
+        if NETWORK in shared_by(template.container.labels).namespaces:
+            return await self._sockets.owns_listener(container.pid)
+        if all(one.target != "host" for one in template.networks):
             return bool(await self._sockets.count_listeners(container.pid))
         with suppress(OSError):  # the next check tries again
             found = await self._sockets.host_sockets()

@@ -7,6 +7,7 @@ monitors add to a container only while a plan awaits something, and such a task 
 from collections.abc import Iterable, Mapping, Sequence
 
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.plan.agent.tasks import namespaces
 from swarmpy.plan.agent.tasks.model import Action, Container, LocalTask, WorkerState
 
 MAX_AGE = 10.0
@@ -31,6 +32,8 @@ class SettledTasks:
             self._conditions = conditions
             self._known = {}
         containers = {container.id: container for container in listed}
+        for container_id in namespaces.interdependent(tasks, containers.values()):
+            containers.pop(container_id, None)
         self._known = {
             container_id: (key, local, container)
             for container_id, (key, local, container) in self._known.items()

@@ -61,6 +61,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         state=task.status.state,
         networks=tuple(network for network in task.networks if network.addresses),
         generic=task.generic,
+        joins=task.joins,
         job=bool(task.job or task.one_off),
         node_networks=tuple(node_local),
         exclusive_volumes=tuple(sorted(guarded_volumes(state, service, task))),
@@ -177,12 +178,13 @@ class Session:
         duties: dict[str, dict[str, ListenerDuties]] = {}
         for key, task in (state.task_map_on(self.node_id) or {}).items():
             match settled.get(key):
-                # A checkpoint delays only a start, and only a required service has duties.
+                # A checkpoint delays only a start, and only a required service or a sharer has duties.
                 case (known, Service() as service, _) as entry if (
                     known is task
                     and task.status.state >= TaskState.RUNNING
                     and service is services.get(service.id)
                     and service.name.lower() not in required
+                    and not task.joins
                 ):
                     cache[key] = entry
                 case _ if task.status.state >= TaskState.ASSIGNED:

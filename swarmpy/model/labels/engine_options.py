@@ -31,7 +31,9 @@ class Option(NamedTuple):
 
 OPTIONS = (
     Option("pid", "HostConfig.PidMode", "host", "use host", bool),
-    Option("ipc", "HostConfig.IpcMode", "host|none", "use host or none", lambda text: text == "host"),
+    Option(
+        "ipc", "HostConfig.IpcMode", "host|none|shareable", "use host or none", lambda text: text == "host"
+    ),
     Option("uts", "HostConfig.UTSMode", "host", "use host", bool),
     Option(
         "cgroup",

@@ -197,6 +197,10 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     """Whether the task has run and its named volumes were entered in `Volume` objects."""
     after_hold: bool = False
     """Whether it replaces a task that a volume hold stopped. It follows the volume, whatever its affinity."""
+    joins: str = ""
+    """ID of the task whose namespaces it shares. The scheduler sets it along with the node."""
+    has_sharers: bool = False
+    """Whether others joined its service's namespaces when it was created, so that its node must suit them."""
     volumes_surveyed: bool = False
     """Whether the nodes have been asked which of them has its volumes."""
     binds_recorded: bool = False

@@ -23,6 +23,7 @@ from swarmpy.model.labels import (
     devices,
     engine_options,
     lifecycle_hooks,
+    namespaces,
     snapshots,
 )
 from swarmpy.model.labels.registry import PREFIX
@@ -176,6 +177,12 @@ def _volumes_from(subject: Subject, labels: Mapping[str, str]) -> Iterator[Need]
     return _awaited(subject.owner, FROM_LABEL, map(str.lower, parse_lenders(labels)))
 
 
+def _namespaces_from(subject: Subject, labels: Mapping[str, str]) -> Iterator[Need]:
+    return _awaited(
+        subject.owner, namespaces.LABEL, filter(None, [namespaces.shared_by(labels).owner.lower()])
+    )
+
+
 def _awaited(owner: Owner, label: str, names: Iterable[str]) -> Iterator[Need]:
     for name in names:
         found = owner.state.service_named(name)
@@ -221,6 +228,7 @@ LABELS: dict[str, Rule] = {
     **_prefixed(_dependencies, "depends-on"),
     **_prefixed(_start_order, "start-after"),
     **_prefixed(_volumes_from, "volumes-from"),
+    namespaces.LABEL: _namespaces_from,
     **_prefixed(_autoscale, "autoscale"),
     **_prefixed(_devices, "devices"),
     **_prefixed(_privileged_mode, "privileged", "device-cgroup-rules"),

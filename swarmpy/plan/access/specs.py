@@ -15,6 +15,7 @@ from swarmpy.model.errors import PermissionDenied
 from swarmpy.model.grants import MAX_LENGTH, Grant, effect_of
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL, autoscale
+from swarmpy.model.labels.namespaces import shared_by
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.labels.snapshots import COMMAND_LABEL
 from swarmpy.model.labels.volumes import parse_lenders
@@ -151,14 +152,32 @@ def service_needs(
 def _needs(owner: Owner, spec: ServiceSpec) -> list[Need]:
     """Return the needs of a spec, and the powers that an admin gave to the services that it borrows from.
 
-    Whoever reads or writes such a service's volumes could use those powers.
+    Whoever reads or writes such a service's volumes, or joins its namespaces, could use those powers.
     """
     found = fields.needs(owner, spec)
     lenders = map(owner.state.service_named, parse_lenders(spec.task_template.container.labels))
     for lender in (one for one in lenders if one is not None and stack_of(one) == owner.stack):
         powers = filter(is_powerful, fields.needs(owner, lender.view))
         found += (need._replace(preface=f"to share the volumes of {lender.name}, its ") for need in powers)
+    for joined in _joined(owner, spec):
+        powers = filter(_passes_to_sharers, fields.needs(owner, joined))
+        found += (need._replace(preface=f"to share the namespaces of {joined.name}, its ") for need in powers)
     return found
+
+
+def _joined(owner: Owner, spec: ServiceSpec) -> list[ServiceSpec]:
+    """Return the specs of the services whose namespaces `spec` joins, directly or not."""
+    found = [spec]
+    for current in found:
+        service = owner.state.service_named(shared_by(current.task_template.container.labels).owner)
+        if service is not None and stack_of(service) == owner.stack:
+            found += [one for one in (service.view, service.requested.view) if one not in found]
+    return found[1:]
+
+
+def _passes_to_sharers(need: Need) -> bool:
+    """Whoever is in a service's network namespace can answer on its ports, routes and names."""
+    return is_powerful(need) or need.grant.kind in ("alias", "host", "host-port", "port")
 
 
 def _check_catch_all(old: Service | None, spec: ServiceSpec, given: list[Route]) -> None:

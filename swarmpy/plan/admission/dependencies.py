@@ -7,6 +7,7 @@ from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec
 from swarmpy.plan.dependencies.conditions import conditions_of, describe, mismatch
+from swarmpy.plan.lookup.namespaces import is_owner
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -28,7 +29,8 @@ def dependency_warnings(state: ClusterState, old: Service | None, new: Service) 
     """Warn of a new dependency that does not exist, or that must be healthy and may have no health check."""
     for name, condition in _added(old, new.view).items():
         if (other := state.service_named(name)) is None:
-            yield f"dependency {name} does not exist: {new.name} cannot start or be updated until it does"
+            if not is_owner(new, name):  # a deployment stores that after its sharers
+                yield f"dependency {name} does not exist: {new.name} cannot start or be updated until it does"
         elif condition == dependencies.HEALTHY:
             health = other.requested.view.task_template.container.healthcheck
             if health is None or not health.test or health.test[0] == "NONE":

@@ -16,6 +16,7 @@ from swarmpy.model.labels import (
     devices,
     engine_options,
     lifecycle_hooks,
+    namespaces,
 )
 from swarmpy.model.labels.registry import LABELS, PREFIX
 from swarmpy.model.labels.volumes import FROM_LABEL
@@ -37,6 +38,7 @@ KNOWN = {
     **{default.label: "service" for default in default_labels.ALL},
     project_mounts.LABEL: "container",
     FROM_LABEL: "container",
+    namespaces.LABEL: "container",
     ISOLATED_LABEL: "container",
     **dict.fromkeys((completion.LABEL, compose.LABEL, compose.IN_PLACE_LABEL), "service"),
     TEMPORARY_LABEL: "service",

@@ -33,6 +33,7 @@ from swarmpy.plan.admission import (
     fixed_addresses,
     image_references,
     limits,
+    namespaces,
     placement,
     validate,
 )
@@ -129,6 +130,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
     definitions.check(state, service, updated)
     if not command.skip_canary:  # a stack's rollback returns to a count that was admitted before
         single_writer.check(state, service, updated)
+        namespaces.check_departure(service, updated.view)
     stored = _store_update(now, state, service, updated, skip_canary=command.skip_canary)
     stored = replace(stored, shared_volumes=updated.shared_volumes, hides_dotfiles=not gate_is_open(state))
     if service.active_canary and stored.canary and stored.canary.state == "promoted":
@@ -384,6 +386,7 @@ def _validate(state: ClusterState, raw: dict[str, Any]) -> tuple[str, ServiceSpe
     validate.check(spec)
     autoscale.check_targets(spec)
     affinity.check_label(spec.labels)
+    namespaces.check(state, spec)
     _check_files(state, spec)
     _check_mesh(state, spec)
     return text, spec
@@ -459,8 +462,6 @@ def resolve_networks(state: ClusterState, raw: dict[str, Any]) -> None:
             f"the {predefined[0]} network cannot be combined with other networks: remove the other "
             "networks from the service"
         )
-    if predefined == ["none"] and (raw.get("EndpointSpec") or {}).get("Ports"):
-        raise InvalidArgument("a service on the network none cannot publish ports: remove them")
     task["Networks"] = resolved
 
 
@@ -474,6 +475,8 @@ def _resolve_network(state: ClusterState, reference: str) -> Network:
 
 
 def _check_mesh(state: ClusterState, spec: ServiceSpec) -> None:
+    if spec.ports and any(network.target == "none" for network in spec.task_template.networks):
+        raise InvalidArgument("a service on the network none cannot publish ports: remove them")
     if spec.routes or (spec.ports and ports.has_routes(state)):
         check_service(state, spec)
     uses_ingress = spec.endpoint_spec is not None and attachments.uses_ingress(spec.endpoint_spec)

@@ -11,7 +11,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from swarmpy.model import project_mounts
 from swarmpy.model.errors import InvalidArgument, Unimplemented, Unknown
-from swarmpy.model.labels import devices, engine_options, lifecycle_hooks
+from swarmpy.model.labels import devices, engine_options, lifecycle_hooks, namespaces
 from swarmpy.model.labels import registry as service_labels
 from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
 from swarmpy.model.limits import MAX_PORTS, MAX_REPLICAS
@@ -375,6 +375,7 @@ def _check_feature_labels(spec: ServiceSpec) -> None:
         devices.parse_labels(spec.task_template.container.labels)
         engine_options.check(spec.task_template.container.labels)
         lifecycle_hooks.check(spec.task_template.container.labels)
+        namespaces.check(spec.task_template.container.labels)
     except service_labels.LabelError as error:
         raise InvalidArgument(str(error)) from None
 

@@ -12,6 +12,7 @@ from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import ServiceSpec
 from swarmpy.plan.canary.status import needs_promotion
 from swarmpy.plan.lookup import needs
+from swarmpy.plan.lookup.namespaces import is_owner
 from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.orchestrator.failures import find_failing
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
@@ -69,7 +70,9 @@ def unmet(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
 
 
 def _unmet(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
-    for name, condition in conditions_of(service).items():
+    for name, declared in conditions_of(service).items():
+        # A sharer's node awaits the owner's health check. The owner's readiness may need the sharer.
+        condition = STARTED if is_owner(service, name) else declared
         other = state.service_named(name)
         if other is None or other.held or other.active_canary or _obstacle(service, other, condition):
             yield name, condition

@@ -17,6 +17,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, RebootWait, Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.lookup import needs
+from swarmpy.plan.lookup.namespaces import is_owner
 from swarmpy.plan.nodes.liveness import RESTART_GRACE
 from swarmpy.plan.orchestrator.probe_history import has_run
 from swarmpy.plan.orchestrator.slots import Slot, service_slots
@@ -131,7 +132,11 @@ def _held_back_by(state: ClusterState, dependency: Service) -> Iterator[Service]
 
 
 def _needs_healthy(service: Service, dependency: Service) -> bool:
-    return dependencies.from_labels(service.view.labels).get(dependency.name.lower()) == dependencies.HEALTHY
+    """A sharer's node awaits the health check of the owner, whose readiness may need the sharer."""
+    name = dependency.name.lower()
+    return dependencies.from_labels(service.view.labels).get(name) == dependencies.HEALTHY and not is_owner(
+        service, name
+    )
 
 
 def _progress(state: ClusterState, service: Service) -> str:

@@ -10,6 +10,7 @@ from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.dependencies import conditions
+from swarmpy.plan.lookup.namespaces import is_owner
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import Slot, is_dirty, is_stopped, service_slots
 from swarmpy.plan.orchestrator.update import PAUSED_STATES
@@ -50,6 +51,8 @@ def _deadline(now: int, state: ClusterState, service: Service, other: Service, s
         if worst == "blocked" or _waits_for(state, other, service):
             return 0
         return since + (STALLED_WAIT if worst == "stalled" else MAX_WAIT)
+    if is_owner(service, other.name.lower()):  # its node keeps the order; `other` may need this one's port
+        return 0
     if other.update is not None and other.update.state in PAUSED_STATES:
         return 0
     slots = service_slots(state, other)

@@ -12,6 +12,7 @@ from swarmpy.model.labels import BUILT_LABEL, NAMESPACE_LABEL, dependencies
 from swarmpy.model.lifecycle import MESSAGE_ENFORCED, SELF_TERMINATED, TaskState
 from swarmpy.model.objects import Node, Release, Service, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.lookup.namespaces import owner_of, sharers_of
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
@@ -62,19 +63,26 @@ def serves_routes(service: Service) -> bool:
 
 
 def declared_behind(state: ClusterState, routed: Service) -> list[Service]:
-    """Return the services behind the routes of `routed`: those that it declares, directly or not.
+    """Return the services behind the routes of `routed`: those that it declares or that share its
+    namespaces, directly or not.
 
     Only its own stack counts, so that no stack changes how another is updated.
     """
     if not serves_routes(routed):
         return []
-    return closure(routed, lambda one: _same_stack(routed, declared(state, one)))
+    return closure(routed, lambda one: _same_stack(routed, declared(state, one)) + sharers_of(state, one))
 
 
 def routed_in_front(state: ClusterState, service: Service) -> list[Service]:
     """Return the routed services that `service` is behind, sorted by name."""
-    dependents = closure(service, lambda one: _same_stack(service, state.services_requiring(one.name)))
-    return list(filter(serves_routes, dependents))
+
+    def in_front(one: Service) -> list[Service]:
+        return [
+            *_same_stack(service, state.services_requiring(one.name)),
+            *filter(None, [owner_of(state, one)]),
+        ]
+
+    return list(filter(serves_routes, closure(service, in_front)))
 
 
 def affects_routes(state: ClusterState, service: Service) -> bool:

@@ -53,7 +53,7 @@ class DrainingTask:
 def needs_drain(task: Task, sent_desired: TaskState | None) -> bool:
     """Return whether a running task on a network must stop, and its node has not yet been sent that state."""
     return (
-        bool(task.networks)
+        bool(task.networks or task.joins)
         and task.desired > TaskState.RUNNING
         and task.status.state == TaskState.RUNNING
         and not (task.kept or task.is_resumable)

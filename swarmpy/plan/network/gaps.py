@@ -10,6 +10,7 @@ from typing import NamedTuple
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.objects.tasks import WITHDRAWN_LABEL
+from swarmpy.plan.lookup.namespaces import owner_of
 from swarmpy.plan.lookup.needs import routed_in_front
 from swarmpy.plan.orchestrator.probe_history import last_to_run
 from swarmpy.plan.orchestrator.slots import is_stopped, service_slots
@@ -36,7 +37,9 @@ NO_DUTIES = ListenerDuties()
 
 def successions(state: ClusterState, service: Service | None) -> list[Succession]:
     """Return those of a service that is behind a route. Jobs and other services have none."""
-    if service is None or not state.services_requiring(service.name) or service.view.is_job:
+    if service is None or service.view.is_job:
+        return []
+    if not (state.services_requiring(service.name) or owner_of(state, service)):
         return []
     if not routed_in_front(state, service):
         return []
@@ -50,10 +53,10 @@ def successions(state: ClusterState, service: Service | None) -> list[Succession
 
 
 def _can_count(state: ClusterState, task: Task) -> bool:
-    """Return whether the task runs in a network namespace of its own, where listeners can be counted."""
+    """Return whether the task runs in a task's network namespace, where listeners can be counted."""
     if task.status.state is not TaskState.RUNNING or is_stopped(state, task) or task.is_resumable:
         return False
-    return any(network.addresses for network in task.networks)
+    return bool(task.joins) or any(network.addresses for network in task.networks)
 
 
 def listener_duties(state: ClusterState, service: Service | None) -> dict[str, ListenerDuties]:

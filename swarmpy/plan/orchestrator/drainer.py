@@ -17,6 +17,7 @@ from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.lookup.namespaces import tasks_beside
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.promotion import stopping_tasks
 from swarmpy.plan.orchestrator.restart import replacement_reason
@@ -135,7 +136,8 @@ def _outlasts(service: Service, replacement: Task) -> bool:
 
 def _may_begin(tick: int, state: ClusterState, service: Service, slot: Slot) -> bool:
     [old] = slot.live
-    if _has_volume_move(state, old) or is_held_by_volume(state, service, old):
+    is_moving = any(_has_volume_move(state, task) for task in (old, *tasks_beside(state, old)))
+    if is_moving or is_held_by_volume(state, service, old):
         return False
     must_rest = has_run_out_of_attempts(slot) and _outlasts(service, slot.newest)
     return not must_rest or tick > slot.newest.state_since + RETRY_INTERVAL

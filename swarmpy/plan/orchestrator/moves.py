@@ -12,6 +12,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.model.syntax.durations import parse_duration
+from swarmpy.plan.lookup.namespaces import tasks_beside
 from swarmpy.plan.nodes.status import is_emptying, is_reachable, is_shutting_down, is_usable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.slots import is_template_dirty
@@ -63,7 +64,13 @@ def is_displaced(state: ClusterState, task: Task) -> bool:
 
 
 def has_data(state: ClusterState, task: Task) -> bool:
-    """Return whether the task has a volume or data that no other node could serve at once."""
+    """Return whether the task has a volume or data that no other node could serve at once, or shares
+    namespaces with one that has.
+    """
+    return any(_has_own_data(state, one) for one in (task, *tasks_beside(state, task)))
+
+
+def _has_own_data(state: ClusterState, task: Task) -> bool:
     for item in data.classify(state, task):
         if item.is_local_volume:
             if not (

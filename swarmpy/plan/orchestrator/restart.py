@@ -10,7 +10,7 @@ from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.nodes.status import is_active, is_reachable, is_shutting_down, is_usable
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.enforcer import ERR_EVICTED, is_evicted
-from swarmpy.plan.orchestrator.restart_policy import last_task, may_restart, memory_backoff
+from swarmpy.plan.orchestrator.restart_policy import follows_owner, last_task, may_restart, memory_backoff
 from swarmpy.plan.orchestrator.resumption import may_stay, retire_resumably
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped, new_task
 from swarmpy.plan.types import EMPTY_PLAN, Plan
@@ -110,4 +110,6 @@ def restart_delay(node: Node | None, old: Task) -> int:
     As in Swarm, there is no delay for a drained node. Unlike in Swarm, there is also none for a down or
     removed node: the delay exists to slow crash loops, and here it would only lengthen the outage.
     """
+    if follows_owner(old):
+        return 0
     return old.view.restart_policy.delay if node is not None and is_usable(node) else 0

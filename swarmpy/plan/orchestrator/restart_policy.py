@@ -9,7 +9,7 @@ from itertools import pairwise
 from swarmpy.model.lifecycle import SELF_TERMINATED, TaskState
 from swarmpy.model.objects import RUN_ENDED, Task
 from swarmpy.model.specs import SECOND
-from swarmpy.model.status_text import guard_kill
+from swarmpy.model.status_text import MESSAGE_LEFT_NAMESPACES, guard_kill
 from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.moves import is_withdrawn
@@ -40,6 +40,8 @@ def may_restart(slot: Slot, task: Task) -> bool:
     failure or drain do not count.
     """
     policy = task.view.restart_policy
+    if follows_owner(task):
+        return True
     if policy.condition == "none" or completion.has_completed(task):
         return False
     if (task.job or policy.condition == "on-failure") and task.status.state == TaskState.COMPLETE:
@@ -52,6 +54,15 @@ def may_restart(slot: Slot, task: Task) -> bool:
     if policy.window > 0:
         attempts = [attempt for attempt in attempts if attempt.created_at > task.state_since - policy.window]
     return len(attempts) < limit
+
+
+def follows_owner(task: Task) -> bool:
+    """Return whether a task was stopped only so that its successor joins the next task of another service.
+
+    That is no restart, unless it interrupted a job's work.
+    """
+    has_left = task.status.state is TaskState.SHUTDOWN and task.status.message == MESSAGE_LEFT_NAMESPACES
+    return has_left and not (task.job and task.status.container_id)
 
 
 def memory_backoff(slot: Slot, task: Task) -> int:

@@ -17,6 +17,8 @@ from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskHealth, TaskStatus
 from swarmpy.model.specs import compact_json, endpoint_view, service_view, template_view
 from swarmpy.plan import constraints
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.lookup.namespaces import sharers_of
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator import in_place
 from swarmpy.plan.volumes import anonymous, borrowed, kept
@@ -185,6 +187,7 @@ def new_task(
         health=_inherited_health(service, state.tasks.get(replaces)),
         after_hold=bool(service.halted_by),
         in_place=in_place.inherit(state, service, old),
+        has_sharers=gate_is_open(state) and bool(sharers_of(state, service)),
     )
 
 

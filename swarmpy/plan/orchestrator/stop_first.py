@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.lookup.namespaces import sharers_of
 from swarmpy.plan.orchestrator.moves import is_rebalancing
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, is_dirty, new_task, retire
@@ -96,10 +97,16 @@ def enforce_order(now: int, state: ClusterState, service: Service, slot_index: S
 def end_overlaps(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:
     """Stop the older task of each slot whose tasks would write to a single-writer volume at once, whatever
     has put them there. The newer one waits for it to exit.
+
+    The same goes for a task that holds sharers which the newer one may need in order to become ready.
     """
     changes: list[Change] = []
     for slot_key in sorted(slot_index.changing):
         *older, newest = slot_index.slots[slot_key].live
+        is_starting = newest.desired is TaskState.RUNNING and newest.status.state >= TaskState.ASSIGNED
+        if is_starting and sharers_of(state, service):
+            changes += [Put(retire(old, now), "other services share its namespaces") for old in older]
+            continue
         changes += [
             Put(retire(old, now), f"only one task may write to volume {min(names)}")
             for old in older

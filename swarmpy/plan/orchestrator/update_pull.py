@@ -16,6 +16,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import PULL_LABEL, PULLED_ON_LABEL, Service, Task
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.constraints import node_matches
+from swarmpy.plan.lookup.namespaces import partners
 from swarmpy.plan.nodes.status import is_usable
 from swarmpy.plan.orchestrator import sick_nodes
 from swarmpy.plan.orchestrator.promotion import stopping_tasks
@@ -78,6 +79,8 @@ class PullTasks:
         It sees only what the pull task needs, so a task that needs more stays where it is known to fit.
         """
         needs = task_requirements(new)
+        if partners(self._state, self._service):
+            return False
         if needs.cpus or needs.memory or needs.generic or needs.ports or needs.max_replicas:
             return False
         own, total = self._loads[old.node_id]

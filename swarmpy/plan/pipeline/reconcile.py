@@ -24,6 +24,7 @@ from swarmpy.plan.orchestrator import (
     enforcer,
     handover,
     health,
+    namespaces,
     promotion,
     reaper,
     restart,
@@ -208,6 +209,14 @@ def _borrows(cached: ServiceCache) -> bool:
     return borrowers.borrows(cached.service)
 
 
+def _gather(_now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    return namespaces.gather(state, cached.service) if cached.service else EMPTY_PLAN
+
+
+def _is_sharer(cached: ServiceCache) -> bool:
+    return namespaces.is_sharer(cached.service)
+
+
 def _rebalance(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
     return mover.advance(now, state, cached.service, cached.slot_index) if cached.service else EMPTY_PLAN
 
@@ -312,6 +321,7 @@ STEPS = (
     Step(cluster=held_services.plan),
     Step(cluster=inference.plan),
     Step(service=_borrow, applies_to=_borrows, volatile=_borrows),
+    Step(service=_gather, applies_to=_is_sharer, volatile=_is_sharer),
     Step(cluster=relocation.plan),
     _slot_step(enforcer.enforce_constraints, _is_constrained),
     Step(node=enforcer.enforce_resources),

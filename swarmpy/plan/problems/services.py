@@ -108,7 +108,7 @@ class ServiceHealth:
     def _without_failure(self, tone: Literal["warn", "bad"]) -> Status:
         if self.slow_start:
             return Status(tone, "Slow start", self.slow_start, ProblemReason.SLOW_START)
-        if status_text.pending_reason(self.pending) in status_text.VOLUME_REASONS:
+        if status_text.pending_reason(self.pending) in (*status_text.VOLUME_REASONS, "service-busy"):
             return Status("busy", "Starting", self.pending)
         if self.pending:
             return Status(tone, "Unschedulable", self.pending)

@@ -5,6 +5,7 @@ from swarmpy.model.labels.rebalance import SKIP_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.streams.image_volumes import ImageVolumes
+from swarmpy.plan.lookup.namespaces import partners
 from swarmpy.plan.nodes.status import availability, is_active
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.slots import is_dirty, new_task
@@ -46,6 +47,8 @@ def opted_out(service: Service) -> str:
 
 def tied_to_nodes(state: ClusterState, service: Service) -> str:
     """Return which of the service's settings would make a move lose data, requests or work."""
+    if others := partners(state, service):
+        return f"it shares namespaces with service {others[0].name}, which a move would restart"
     task = new_task(state.at, state, service, 1, origin="rebalance")
     if mounts := volume_mounts(task.template):
         here, there = (task_volumes(state, task, node_id) for node_id in "ab")

@@ -164,6 +164,9 @@ class SchedulingPass:
         self._waiting.discard(task_id)
         if decision is None:
             return []
+        if joined := self._volumes.task_to_join(task):
+            task = msgspec.structs.replace(task, joins=joined.id)
+            cause = f"beside task {joined.name}"
         placed = self._assign(task, decision, required, MESSAGE_ASSIGNED)
         self._placed.setdefault(task.service_id, []).append(placed)
         assert isinstance(placed.item, Task)

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 
 from swarmpy.model.objects import Task, Volume
+from swarmpy.plan.lookup.namespaces import shared_in
 from swarmpy.plan.scheduler.queue import PriorityQueue
 from swarmpy.plan.volumes.binds import recorded_paths
 from swarmpy.plan.volumes.mounts import volume_mounts
@@ -13,14 +14,24 @@ Dependency = tuple[str, str]
 """("node", ID), ("service", ID), ("volume", name) or ("user", SERVICE.SLOT)."""
 ANY = "*"
 """In place of a node's ID: all nodes."""
+EVERYTHING = ("state", ANY)
+"""The dependency of a task that shares namespaces, whose node depends on other services' tasks."""
 
 
 def may_have_data(task: Task) -> bool:
     """Return whether the task's mounts are looked at before it is scheduled. A single replica's predecessor
     may have data in a volume that is not in the template, and any predecessor in its container.
+    Tasks that share namespaces depend on each other's data.
     """
     is_successor = task.after_hold or task.in_place or (task.slot == 1 and task.replaces)
-    return bool(is_successor or volume_mounts(task.template) or recorded_paths(task))
+    is_in_group = task.has_sharers or shared_in(task.view).owner
+    return bool(is_successor or is_in_group or volume_mounts(task.template) or recorded_paths(task))
+
+
+def _priority(task: Task) -> int:
+    """Return the same order as for task groups, except that sharers come after the tasks that they join."""
+    order = -task.created_at if task.replaces else task.created_at
+    return order + (1 << 64) if shared_in(task.view).owner else order
 
 
 class VolumeQueue:
@@ -29,10 +40,8 @@ class VolumeQueue:
     def __init__(self) -> None:
         tasks: dict[str, Task] = {}
         self.tasks = tasks
-        self.untried: PriorityQueue[str] = PriorityQueue(
-            lambda key: -tasks[key].created_at if tasks[key].replaces else tasks[key].created_at
-        )
-        """IDs of the tasks to decide on, in the same order as task groups."""
+        self.untried: PriorityQueue[str] = PriorityQueue(lambda key: _priority(tasks[key]))
+        """IDs of the tasks to decide on."""
         self.waiting: set[str] = set()
         """IDs of the tasks that wait for a volume, which the rest of the scheduler skips."""
         self._dependencies: dict[str, set[Dependency]] = {}
@@ -77,6 +86,7 @@ class VolumeQueue:
         """Queue the tasks that are affected by changes to services, records of data and the cluster."""
         if not self.tasks:
             return
+        self.untried.add_all(self._dependents.get(EVERYTHING, frozenset()))
         services = changed_ids(old.services, new.services)
         self.retry("service", services)
         changed = (state.services.get(key) for key in services for state in (old, new))

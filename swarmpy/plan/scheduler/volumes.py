@@ -1,5 +1,7 @@
 """Scheduling of a task that may have data: on the node with its data, on any node, or not yet.
 
+A task that joins another's namespaces is tied to that one's node in the same way.
+
 A task that does not get its node is left with a decision that further assignments cannot change, so planning
 again changes nothing.
 """
@@ -13,6 +15,8 @@ from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task, Volume, VolumeUser
 from swarmpy.plan import constraints
 from swarmpy.plan.allocator.attachments import summarize_networks
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.lookup.namespaces import owner_for, shared_in, sharers_of, task_to_join
 from swarmpy.plan.nodes.status import (
     availability,
     is_active,
@@ -23,6 +27,7 @@ from swarmpy.plan.nodes.status import (
     is_usable,
 )
 from swarmpy.plan.orchestrator import in_place
+from swarmpy.plan.scheduler import namespaces
 from swarmpy.plan.scheduler.capacity import static_misfit
 from swarmpy.plan.scheduler.explain import NodeVerdict
 from swarmpy.plan.scheduler.filters import (
@@ -33,7 +38,7 @@ from swarmpy.plan.scheduler.filters import (
     passes_static_filters,
     placement_requirements,
 )
-from swarmpy.plan.scheduler.volume_queue import ANY, Dependency, may_have_data
+from swarmpy.plan.scheduler.volume_queue import ANY, EVERYTHING, Dependency, may_have_data
 from swarmpy.plan.volumes import (
     binds,
     data,
@@ -110,6 +115,22 @@ class VolumePlacement:
         state = self._state
         if (service := state.services.get(task.service_id)) is not None and service.halted_by:
             return Wait("the rollback of its stack's data")
+        decision = self._for_data(task, required)
+        if isinstance(decision, Wait):
+            return decision
+        if shared_in(task.view).owner:
+            return self._beside_owner(task, required)
+        if service is not None and not task.node_id and not task.only_pulls and sharers_of(state, service):
+            return self._for_group(task, service, decision)
+        return decision
+
+    def task_to_join(self, task: Task) -> Task | None:
+        """Return the task whose namespaces `task` would share if it were assigned now."""
+        owner = owner_for(self._state, task)
+        return task_to_join(self._state, owner, self._placed_of(owner.id)) if owner else None
+
+    def _for_data(self, task: Task, required: Requirements) -> Decision:
+        state = self._state
         decision = self._decide(task, required)
         if replicas.mounted_by(state, task):  # no affinity lets it start without them
             return decision
@@ -183,6 +204,7 @@ class VolumePlacement:
             *(("node", volume.node_id) for volume in volumes),
             *(("node", node_id) for name in names for node_id in replicas.copy_nodes(state, name)),
             *([("node", ANY)] if reads_all or follows_others else []),
+            *([EVERYTHING] if shared_in(task.view).owner or (service and sharers_of(state, service)) else []),
         }
 
     def _survey_wait(self, task: Task, service: Service | None, name: str) -> Wait:
@@ -203,6 +225,64 @@ class VolumePlacement:
         old = self._left_running.get(user_of(task))
         wait = writers.for_left_running(self._state, service, old) if old else None
         return wait or writers.for_remote_writer(self._state, service, task)
+
+    # ---- tasks that share namespaces
+
+    def _beside_owner(self, task: Task, required: Requirements) -> NodeInfo | Wait:
+        """Decide on a sharer. If its owner's node does not suit it, `orchestrator.namespaces` moves that."""
+        state = self._state
+        subject = f"service {shared_in(task.view).owner}"
+        service = state.services.get(task.source_id)
+        owner = owner_for(state, task)
+        if service is None or owner is None or owner.view.is_scaled_to_zero:
+            return Wait(
+                f"{subject}, whose namespaces it shares", "deploy that in this stack, with one replica"
+            )
+        if not gate_is_open(state):  # the previous release stores labels that it does not know
+            return Wait(f"{subject}, whose namespaces it shares", "complete the cluster's upgrade")
+        joined = self.task_to_join(task)
+        info = self._info_of(joined.node_id) if joined else None
+        if info is None or not is_usable(info.node):
+            return Wait(f"{subject} to get a node")
+        node_id = info.node.id
+        where = f"{subject} on node {info.node.hostname}"
+        misfits = [tie for tie in namespaces.ties_of(state, service, task) if node_id not in tie.node_ids]
+        if misfits:
+            site = namespaces.group_site(state, owner)
+            if not (site.conflict or task.one_off) and node_id not in site.node_ids:
+                return Wait(f"{subject} to move, because {misfits[0].describe(state)}")
+            if any(tie.is_firm for tie in misfits):
+                conflict = site.describe_conflict(state) or misfits[0].describe(state)
+                return Wait(f"{where}, but {conflict}", namespaces.CONFLICT_ADVICE)
+        if task.node_id not in ("", node_id):
+            return Wait(f"{where}, which is not the task's node", "remove the task")
+        decision = self._unusable(task).get(node_id) or self._on_usable_node(task, required, info, where)
+        if isinstance(decision, str):
+            return Wait(f"{where}, which {decision}", "change that, or drain the node")
+        return decision
+
+    def _for_group(self, task: Task, service: Service, own: NodeInfo | Choice | None) -> Decision:
+        """Limit an owner to the nodes that suit its sharers. `own` is the decision for its data alone."""
+        state = self._state
+        site = namespaces.group_site(state, service)
+        ties = list(namespaces.ties_of(state, service, task))
+        alone = namespaces.narrow(state, (tie for tie in ties if tie.is_firm)).node_ids
+        if isinstance(own, NodeInfo):
+            if own.node.id in site.node_ids or not alone & site.node_ids:
+                return own
+            own = self._choice(task, service)
+        own = own or Choice(alone, alone, None)
+        allowed = own.allowed & alone & site.node_ids
+        if not allowed:
+            return own
+        previous = state.tasks.get(task.replaces)
+        favoured = allowed & {previous.node_id} if previous else frozenset()
+        wait = own.wait
+        if any(is_usable(state.nodes[key]) for key in own.allowed & alone - allowed):
+            names = waits.listed(node_name(state, key) for key in allowed)
+            sharers = waits.listed(one.name for one in sharers_of(state, service))
+            wait = Wait(f"service {sharers}, with which it must run on node {names}")
+        return Choice(allowed, favoured or own.favoured & allowed or allowed, wait)
 
     # ---- tasks with data in bind sources
 
@@ -516,9 +596,10 @@ def _requirements(state: ClusterState, task: Task) -> Requirements:
 
 def needs_stop_first(state: ClusterState, service: Service, old: Task, new: Task) -> bool:
     """Return whether a start-first update must stop `old` first, because `new` belongs on the same node and
-    only fits there in its place, or because both would write to a single-writer volume.
+    only fits there in its place, because both would write to a single-writer volume, or because `old` holds
+    the sharers of its namespaces.
     """
-    if data.contested(state, service, old, new):
+    if data.contested(state, service, old, new) or sharers_of(state, service):
         return True
     node = state.nodes.get(old.node_id)
     if node is None or new.node_id or home_node_id(state, service, new) != node.id or not is_active(node):

@@ -9,10 +9,12 @@ from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeMove, VolumeUser
 from swarmpy.plan.allocator.attachments import summarize_networks
+from swarmpy.plan.lookup.namespaces import partners
 from swarmpy.plan.nodes.status import is_last_resort, is_reachable
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler.explain import evaluate_node
 from swarmpy.plan.scheduler.filters import NodeInfo, build_node_info, placement_requirements
+from swarmpy.plan.scheduler.namespaces import next_task
 from swarmpy.plan.volumes import binds, replicas
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.copies import is_occupied
@@ -44,7 +46,7 @@ def volumes_moving_with(state: ClusterState, name: str, node_id: str) -> tuple[s
 
 def _companions(state: ClusterState, name: str, node_id: str) -> Iterator[str]:
     """Yield the local volumes of the volume's users. A removed service may come back, and need all of its."""
-    for task in next_tasks(state, [name], node_id):
+    for task in _with_partners(state, next_tasks(state, [name], node_id)):
         for other, requested in task_volumes(state, task, node_id).items():
             volume = state.volume_on(other, node_id)
             if volume is not None and is_local(volume) and is_local(requested):
@@ -58,6 +60,13 @@ def _companions(state: ClusterState, name: str, node_id: str) -> Iterator[str]:
         for item in state.volumes_of(user):
             if item.node_id == node_id and user in item.users and "device" not in item.options:
                 yield item.name
+
+
+def _with_partners(state: ClusterState, tasks: list[Task]) -> list[Task]:
+    """Add a task of each other service that must move with these, because they share namespaces."""
+    own = {task.service_id for task in tasks}
+    others = {one.id: one for key in sorted(own) for one in partners(state, state.services[key])}
+    return [*tasks, *(next_task(state, one) for key, one in others.items() if key not in own)]
 
 
 def services_needing(state: ClusterState, name: str, node_id: str) -> list[str]:
@@ -183,7 +192,7 @@ def _obstacle(state: ClusterState, names: Collection[str], source: str, info: No
             return reason
         if users := [task for task in next_tasks(state, [name], target.id) if not _is_surplus(state, task)]:
             return f"{user_of(users[0]).name} uses the volume {name} there; choose another node"
-    for task in next_tasks(state, names, source):
+    for task in _with_partners(state, next_tasks(state, names, source)):
         user = user_of(task)
         if not user.slot:
             return f"the global service {user.name} uses it, and its tasks do not move; export and import it"

@@ -17,6 +17,7 @@ from swarmpy.model.lifecycle import Availability, TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeMove
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import constraints
+from swarmpy.plan.lookup.namespaces import partners
 from swarmpy.plan.nodes.status import availability, is_reachable
 from swarmpy.plan.orchestrator.enforcer import evict, is_evicted
 from swarmpy.plan.orchestrator.slots import new_task
@@ -77,8 +78,9 @@ def must_leave(state: ClusterState, volume: Volume, node: Node | None = None) ->
     for user in volume.users:
         if not user.slot or (service := state.service_named(user.service)) is None:
             continue
-        expressions = service.view.task_template.placement.constraints
-        stays = availability(node) == Availability.ACTIVE and constraints.node_matches(expressions, node)
+        placements = (one.view.task_template.placement for one in (service, *partners(state, service)))
+        is_allowed = all(constraints.node_matches(one.constraints, node) for one in placements)
+        stays = availability(node) == Availability.ACTIVE and is_allowed
         if not stays and affinity_of(state, service) != REQUIRED:
             task = new_task(state.at, state, service, user.slot, origin="volume")
             followed = () if volume.unwritten else shared.followed_volumes(state, service, task)

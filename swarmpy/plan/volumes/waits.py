@@ -25,7 +25,7 @@ class Wait:
     """What a task is waiting for, and what the user can do about it. Without a remedy it ends by itself."""
 
     text: str
-    """Begins with "volume", and has no colon."""
+    """Begins with "volume" or "service", and has no colon."""
     remedy: str = ""
     is_complete: bool = False
     """Whether the remedy includes the command that ends the wait without the data."""

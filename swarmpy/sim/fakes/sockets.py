@@ -52,6 +52,10 @@ class SimSockets:
                 return sum(self.daemon.loop.now >= at for at in times)
         return None
 
+    async def owns_listener(self, pid: int) -> bool:
+        """Every simulated container has its own listeners."""
+        return bool(await self.count_listeners(pid))
+
     async def activity(self, pid: int) -> Activity | None:
         """Return the container's CPU time. It uses no disk."""
         for container in self.daemon.all_containers:

@@ -191,6 +191,19 @@ def test_the_flag_lifts_the_isolation_and_nothing_else():
     run(script)
 
 
+def test_a_sharer_joins_the_clones_own_service():
+    async def script(cluster):
+        await cluster.deploy(
+            "shop", shop(vpn={"image": "app:1"}, probe={"image": "app:1", "network_mode": "service:vpn"})
+        )
+        await cluster.cli(CLONE)
+        template = cluster.view("staging_probe").task_template
+        assert template.container.labels["io.swarmpy.namespaces-from"] == "staging_vpn:network"
+        assert [network.target for network in template.networks] == ["none"]
+
+    run(script)
+
+
 NFS = {"data": {"driver_opts": {"type": "nfs", "o": "addr=192.0.2.1", "device": ":/data"}}, "uploads": None}
 EXCLUDED = {"data": {"labels": {"io.swarmpy.snapshot": "false"}}, "uploads": None}
 

@@ -2,8 +2,11 @@
 
 import json
 
+import msgspec
 from msgspec.structs import replace
 
+from swarmpy import compose
+from swarmpy.features.stacks.plan import access
 from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.model.commands import UpdateService
 from swarmpy.model.labels import NAMESPACE_LABEL
@@ -99,3 +102,30 @@ class StackHarness(PlanHarness):
         """Return the hostname of each running task of a service, sorted."""
         tasks = self.running(self.state.service_named(name).id)
         return sorted(self.state.nodes[task.node_id].hostname for task in tasks)
+
+
+class FileHarness(StackHarness):
+    """Deploys Compose files, which it writes to `folder`."""
+
+    def __init__(self, folder):
+        super().__init__()
+        self.file = folder / "compose.json"
+        self.put(Put(replace(self.state.cluster, feature_level=levels.FEATURE_LEVEL, volume_affinity="auto")))
+
+    def up(self, user=None, **services):
+        """Deploy the services, and return the warnings."""
+        services = {name: {"image": "app:1"} | body for name, body in services.items()}
+        self.file.write_text(json.dumps({"services": services, "volumes": {"data": {}, "other": {}}}))
+        loaded = compose.convert(compose.load([str(self.file)], environ={}), "s")
+        wanted = stack.Stack(
+            "s",
+            networks=tuple(map(json.dumps, loaded.networks)),
+            services=tuple((json.dumps(spec), "") for spec in loaded.services),
+            optional=msgspec.convert(loaded.optional, dict[str, stack.OptionalKeys]),
+            user=user,
+        )
+        self.last = self.steps(access.prepare(self.state, user, wanted) if user else wanted)
+        for step in (step for step in self.last if step.command):
+            self.submit(step.command)
+        self.settle()
+        return "\n".join([*loaded.warnings, *(text for step in self.last for text in step.warnings)])

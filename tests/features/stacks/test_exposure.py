@@ -94,16 +94,6 @@ async def test_an_open_port_that_bypasses_a_new_protection_is_named_until_it_is_
     assert "bypass" not in await output("status")
 
 
-@pytest.mark.parametrize("mode", ["service:vpn", "container:vpn"])
-async def test_a_shared_network_is_refused(rig, deploy, mode):
-    plain = "services: {vpn: {image: 'vpn:1'}, app: {image: 'app:1'}}"
-    shared = plain.replace("'app:1'", f"'app:1', network_mode: '{mode}'")
-    code, output = await deploy(text=shared)
-    assert (code, "`internal: true`" in output, len(rig.control.current.services)) == (1, True, 0)
-    await deploy(text=plain)
-    assert (await deploy(text=shared))[0] == 1
-
-
 async def test_none_is_applied_to_a_running_service_and_takes_no_port_or_route(rig, deploy, capfd):
     await deploy(text="services: {app: {image: 'app:1'}}")
     _, output = await deploy(text="services: {app: {image: 'app:1', network_mode: none}}")

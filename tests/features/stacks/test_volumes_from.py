@@ -3,19 +3,16 @@
 import json
 import re
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
-from swarmpy import compose
-from swarmpy.features.stacks.plan import access, deploy
+from swarmpy.features.stacks.plan import deploy
 from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import User
 from swarmpy.model.streams.bind_sources import Source
-from swarmpy.plan import levels
 from swarmpy.state.changes import Put
-from tests.features.stacks.harness import StackHarness
+from tests.features.stacks.harness import FileHarness
 
 DEPLOYER = User(id="ci", name="ci", role="deployer", stacks=("s",))
 ON_W2 = {"deploy": {"placement": {"constraints": ["node.hostname==w2"]}}}
@@ -25,13 +22,8 @@ KINDS = [DB, {"image": "db:2"}, {"volumes": ["/anonymous"]}]
 NAME = "a" * 64
 
 
-class Stage(StackHarness):
+class Stage(FileHarness):
     """The image db:2 declares a volume at /declared."""
-
-    def __init__(self, folder):
-        super().__init__()
-        self.file = folder / "compose.json"
-        self.put(Put(replace(self.state.cluster, feature_level=levels.FEATURE_LEVEL, volume_affinity="auto")))
 
     def report(self, task, state, err=""):
         if state == TaskState.RUNNING and task.view.container.image == "db:2":
@@ -41,24 +33,6 @@ class Stage(StackHarness):
                     Put(replace(task, status=replace(task.status, reusable_volumes=(("/declared", NAME),))))
                 )
         return super().report(task, state, err)
-
-    def up(self, user=None, **services):
-        """Deploy the services, and return the warnings."""
-        services = {name: {"image": "app:1"} | body for name, body in services.items()}
-        self.file.write_text(json.dumps({"services": services, "volumes": {"data": {}, "other": {}}}))
-        loaded = compose.convert(compose.load([str(self.file)], environ={}), "s")
-        stack = deploy.Stack(
-            "s",
-            networks=tuple(map(json.dumps, loaded.networks)),
-            services=tuple((json.dumps(spec), "") for spec in loaded.services),
-            optional=msgspec.convert(loaded.optional, dict[str, deploy.OptionalKeys]),
-            user=user,
-        )
-        self.last = self.steps(access.prepare(self.state, user, stack) if user else stack)
-        for step in (step for step in self.last if step.command):
-            self.submit(step.command)
-        self.settle()
-        return "\n".join([*loaded.warnings, *(text for step in self.last for text in step.warnings)])
 
     def task(self, key="backup"):
         (task,) = self.running(self.state.service_named(f"s_{key}").id)

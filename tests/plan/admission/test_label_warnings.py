@@ -49,6 +49,7 @@ def test_the_known_labels_are_those_of_the_reference():
         "isolated": "container",
         "project-mounts": "container",
         "volumes-from": "container",
+        "namespaces-from": "container",
         "built": "service",
         "built-over": "service",
     }

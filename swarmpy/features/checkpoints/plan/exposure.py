@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from swarmpy.model.ids import volume_id
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Checkpoint, Task, Volume
+from swarmpy.plan.lookup.namespaces import partners
 from swarmpy.plan.volumes import data
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -44,6 +45,8 @@ def of_task(state: ClusterState, checkpoint: Checkpoint, task: Task) -> str:
         return "the new version was given traffic"
     if task.node_id != checkpoint.node_id:
         return "the new version ran on another node"
+    if partners(state, state.services.get(task.service_id)):
+        return "other services share the new version's namespaces"
     for source in (one.source for one in data.classify(state, task) if one.is_reused):
         if source not in checkpoint.volumes:  # it may hold a socket, or the other half of the migration
             return f"the new version also writes to {source}, which has no copy"

@@ -328,10 +328,10 @@ def _addresses(old: ClusterState, new: ClusterState) -> Iterator[Event]:
 
 
 def _is_stuck(task: Task | None) -> bool:
-    """Return whether no node can take the task. The wait for a busy volume ends by itself."""
+    """Return whether no node can take the task. The wait for a busy volume or service ends by itself."""
     if task is None or task.status.state is not TaskState.PENDING or not task.status.err:
         return False
-    return status_text.pending_reason(task.status.err) != "volume-busy"
+    return status_text.pending_reason(task.status.err) not in ("volume-busy", "service-busy")
 
 
 def _stranded(old: ClusterState, new: ClusterState) -> Iterator[Event]:

@@ -13,6 +13,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import OneOff, Service, Task
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.lookup import references
+from swarmpy.plan.lookup.namespaces import owner_for, shared_in
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.nodes.status import is_usable
@@ -70,7 +71,14 @@ def _create(now: int, state: ClusterState, command: CreateOneOff) -> Admitted:
         raise AlreadyExists(f"task {command.id} already exists")
     task = build_task(now, state, command)
     service = state.services[task.source_id]
-    if node_id := volumes.data_node(state, service, task) or volumes.last_node(state, service, task):
+    if name := shared_in(task.view).owner:  # the scheduler finds that one's node
+        owner = owner_for(state, task)
+        if owner is None or owner.view.is_scaled_to_zero:
+            raise FailedPrecondition(
+                f"service {service.name} shares the namespaces of {name}, which does not run: deploy or "
+                "start that first"
+            )
+    elif node_id := volumes.data_node(state, service, task) or volumes.last_node(state, service, task):
         _check_node(state, service, node_id)
         task = replace(task, node_id=node_id)
     volumes.check_available(state, service, task)

@@ -144,7 +144,7 @@ def _with_bind_advice(
 ) -> list[fields.Need]:
     container = service.task_template.container
     advice = {fields.bind_grant(container, mount): _about_project_paths(stack, [mount]) for mount in mounts}
-    return [need._replace(preface=advice.get(need.grant, "")) for need in needs]
+    return [need._replace(preface=advice.get(need.grant, need.preface)) for need in needs]
 
 
 def _about_project_paths(stack: Stack, mounts: Iterable[Mount]) -> str:

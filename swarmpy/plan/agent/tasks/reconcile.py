@@ -34,6 +34,7 @@ from swarmpy.plan.agent.tasks import (
     lifecycle_hooks,
     listeners,
     migration,
+    namespaces,
     readiness,
 )
 from swarmpy.plan.agent.tasks.container import create_body, grace_period, template_context
@@ -152,7 +153,7 @@ def plan(now: int, node_state: WorkerState) -> tuple[Action, ...]:
     if node_state.complete or node_state.shutting_down:
         orphans = sorted((item for group in by_task.values() for item in group), key=lambda item: item.id)
         actions.extend(_remove_surplus(now, orphans, node_state))
-    return tuple(actions)
+    return namespaces.sharers_first(node_state, actions)
 
 
 def _preference(container: Container) -> tuple[bool, str]:
@@ -195,6 +196,8 @@ def _plan_task(
         if is_replaced and has_ended and not in_place.has_successor(node_state, local):
             actions += layer_databases.search(local, container)  # after the report: no successor waits
         return actions
+    if namespaces.must_leave(now, node_state, local, container):
+        return _plan_shutdown(now, local, container, status_text.MESSAGE_LEFT_NAMESPACES)
     if node_state.shutting_down and not (container and container.alive):
         return _plan_host_shutdown(now, local, container)
     return _plan_wanted(now, node_state, local, container)
@@ -287,7 +290,9 @@ def _plan_terminal(now: int, local: LocalTask, container: Container | None) -> t
     return ()
 
 
-def _plan_shutdown(now: int, local: LocalTask, container: Container | None) -> tuple[Action, ...]:
+def _plan_shutdown(
+    now: int, local: LocalTask, container: Container | None, message: str = "shutdown"
+) -> tuple[Action, ...]:
     if container is not None and container.alive:
         return (_stop(local, container),)
     if container is not None and container.state == "created":
@@ -296,7 +301,7 @@ def _plan_shutdown(now: int, local: LocalTask, container: Container | None) -> t
             return (Remove(local.id, container.id),)
         if container.maybe_starting:
             return ()
-    status = _next_status(now, local, TaskState.SHUTDOWN, "shutdown", container)
+    status = _next_status(now, local, TaskState.SHUTDOWN, message, container)
     return (Report(local.id, status),)
 
 
@@ -439,10 +444,12 @@ def _plan_missing(now: int, node_state: WorkerState, local: LocalTask) -> tuple[
         return (*reports, Pull(local.id, str(body["Image"]), task.auth, key))
     if not _has_volumes(node_state, local):  # the Engine would give the image's files to an empty directory
         return tuple(reports)
-    if local.blockers and (note := definitions.wait_note(node_state, local)):
+    note = definitions.wait_note(node_state, local) if local.blockers else ""
+    note = note or namespaces.describe_wait(node_state, local)
+    if note:
         waiting = _next_status(now, local, max(state, TaskState.PREPARING), note, None)
         return (*reports, Report(local.id, waiting)) if local.status.message != note else ()
-    body = {**body, "Image": local.image or body["Image"]}
+    body = namespaces.with_owner(node_state, local, {**body, "Image": local.image or body["Image"]})
     create = Create(
         local.id,
         task.name,
@@ -514,7 +521,8 @@ def _plan_created(
     state = local.status.state
     if state >= TaskState.RUNNING:
         return (_report_error(now, local, f"the container {container.id} was replaced", container),)
-    if container.id == local.unstartable_id or not _is_connected(local, node_state, container):
+    is_stale = container.id == local.unstartable_id or namespaces.joins_another(node_state, local, container)
+    if is_stale or not _is_connected(local, node_state, container):
         if container.is_inherited:  # it has run, so its volumes may have data
             return (image_volumes.removal(now, local, msgspec.structs.replace(container, state="exited")),)
         return (Remove(local.id, container.id),)  # e.g. the daemon died between create and connect
@@ -522,6 +530,8 @@ def _plan_created(
         ready = _next_status(now, local, TaskState.READY, "prepared", container)
         return (Report(local.id, ready),) if state < TaskState.READY else ()
     if container.maybe_starting or not (_has_payloads(node_state, local) and _has_volumes(node_state, local)):
+        return ()
+    if namespaces.describe_wait(node_state, local):
         return ()
     names = local.assigned.exclusive_volumes
     if names and any(_is_leaving(node_state, other, names) for other in node_state.containers):

@@ -16,7 +16,7 @@ from swarmpy.features.stacks.plan.copies.references import Json
 from swarmpy.features.stacks.plan.deploy.model import Alias, File, OptionalKeys, Remarks, Stack, StackError
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import REGISTRY
-from swarmpy.model.labels import ISOLATED_LABEL, NAMESPACE_LABEL, cron, dependencies, routes
+from swarmpy.model.labels import ISOLATED_LABEL, NAMESPACE_LABEL, cron, dependencies, namespaces, routes
 from swarmpy.model.labels.volumes import FROM_LABEL
 from swarmpy.model.objects import Clone, StackSettings
 from swarmpy.model.specs import (
@@ -201,6 +201,10 @@ class _Adaptation:
             ]
             if entries:
                 labels[key] = ",".join(entries)
+        shared = namespaces.shared_by(container_labels)
+        if shared.owner:
+            owner = self._names.get(shared.owner.lower(), shared.owner)
+            container_labels[namespaces.LABEL] = str(shared._replace(owner=owner))
         if FROM_LABEL in container_labels:
             lenders = (entry.partition(":") for entry in container_labels[FROM_LABEL].split(","))
             renamed = (self._names.get(name.lower(), name) + colon + mode for name, colon, mode in lenders)

@@ -90,6 +90,8 @@ class ServiceBinds:
         self.old: Service | None = old.requested if old else None
         self.nodes = {node.id for node in state.nodes if constraints.node_matches(self._own, node)}
         """The IDs of the nodes that the file allows."""
+        self.favoured: set[str] = set()
+        """Those that suit the services with which it shares namespaces."""
         tasks = state.tasks_of(old.id) if old else ()
         started = (task for task in tasks if task.status.container_id)
         self._tasks = sorted(
@@ -105,6 +107,10 @@ class ServiceBinds:
     def source(self, node_id: str, mount: Mount) -> Source | None:
         """Return what the node has at the mount's source, or None if it could not be checked."""
         return self._survey.sources.get(node_id, {}).get(mount.source)
+
+    def nodes_with_content(self) -> list[set[str]]:
+        """Return for each mount the nodes on which its source is not empty."""
+        return [{key for key in self._having(one) if not self._known(key, one).empty} for one in self.mounts]
 
     def allowed_before(self, node_id: str, mount: Mount) -> bool:
         """Return whether the deployed service may already mount the source on the node."""
@@ -319,13 +325,14 @@ class ServiceBinds:
         self._awaited |= {path for path, keys in usable.items() if not allowed <= keys}
         return allowed
 
-    def _preference(self, node_id: str) -> tuple[bool, bool, bool, bool, bool, str]:
+    def _preference(self, node_id: str) -> tuple[bool, bool, bool, bool, bool, bool, str]:
         """Return a sort key: a node that can run the service, runs it now, or serves the client is first."""
         node = self._state.nodes[node_id]
         fits = filters.supports_platform(self.spec.task_template.placement.platforms, node.description)
         current = bool(self._tasks) and self._tasks[-1].node_id == node_id
         return (
             not fits,
+            node_id not in self.favoured,
             not current,
             not filters.is_ready(node),
             not self._optional.is_native(node.description.architecture),

@@ -16,6 +16,7 @@ from swarmpy.features.stacks.plan.deploy.bind_placement import (
 )
 from swarmpy.features.stacks.plan.deploy.delivery import Delivery, is_delivered, is_small_file, was_delivered
 from swarmpy.features.stacks.plan.deploy.model import Bind, OptionalKeys, Stack, Step, Survey
+from swarmpy.features.stacks.plan.deploy.namespaces import favour_one_node
 from swarmpy.model import storage
 from swarmpy.model.project_mounts import below
 from swarmpy.model.specs import Mount, ServiceSpec, compact_json, parse_spec, service_view
@@ -59,6 +60,7 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
         for view in map(service_view, texts.values())
         if any(mount.type == "bind" for mount in view.task_template.container.mounts)
     ]
+    favour_one_node(state, map(service_view, texts.values()), services)
     delivery = Delivery(stack.name)
     directories: list[Step] = []
     placements: dict[str, Placement] = {}

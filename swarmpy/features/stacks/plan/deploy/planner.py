@@ -8,6 +8,7 @@ from swarmpy.features.stacks.plan.deploy import (
     files,
     inherited,
     jobs,
+    namespaces,
     networks,
     recreate,
     services,
@@ -71,6 +72,7 @@ def _plan(
     services.deploy(draft, bound.placements)
     if not stack.exact_files:
         _check_host_ports(state, stack)
+        namespaces.check_placement(state, draft.state, (service_view(text) for text, _ in stack.services))
     if orphans and not stack.exact_files:
         _check_data_stays(state, draft, orphans)
     files.prune(draft, state)

@@ -28,6 +28,7 @@ from swarmpy.plan.admission.volume.warnings import definition_conflicts
 from swarmpy.plan.allocator.attachments import PREDEFINED
 from swarmpy.plan.cron.notes import deployment_notes
 from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.lookup.namespaces import shared_in
 from swarmpy.plan.orchestrator import update
 from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.orchestrator.modes.registry import mode_of
@@ -50,10 +51,14 @@ def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
     if cycle := dependencies.find_cycle(graph):
         raise StackError("service", cycle[0], InvalidArgument(dependencies.cycle_message(cycle)))
     graph = _with_start_order(draft, graph)
+    for name, view in views.items():  # a new owner is placed with its stored sharers in mind
+        owner = shared_in(view.task_template).owner
+        if owner in graph[name] and not any(map(draft.state.service_named, (name, owner))):
+            graph[name] = [other for other in graph[name] if other != owner]
     pending = set(specs)
     while pending:  # a rejected service is tried again: it may need a port that a later one releases
         ready = [name for name in specs if name in pending and pending.isdisjoint(graph[name])]
-        ready.sort(key=lambda name: not _waits_to_start(draft, name))
+        ready.sort(key=lambda name: not _waits_to_start(draft, views[name]))
         errors: list[StackError] = []
         for name in ready:
             try:
@@ -72,13 +77,14 @@ def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
     draft.assign_warnings()
 
 
-def _waits_to_start(draft: Draft, name: str) -> bool:
+def _waits_to_start(draft: Draft, spec: ServiceSpec) -> bool:
     """Return whether the service is new and must start after others.
 
     Such a service is stored first, so that its dependencies' tasks know that something waits for them.
     """
-    keys = draft.stack.optional.get(name)
-    return keys is not None and bool(keys.start_after) and draft.state.service_named(name) is None
+    keys = draft.stack.optional.get(spec.name)
+    has_predecessor = (keys is not None and keys.start_after) or shared_in(spec.task_template).owner
+    return bool(has_predecessor) and draft.state.service_named(spec.name) is None
 
 
 def _with_start_order(draft: Draft, graph: dict[str, list[str]]) -> dict[str, list[str]]:
