@@ -36,6 +36,8 @@ class Stack:
     """By service name, the settings that the daemon applies where it can."""
     uses_name: bool = False
     """Whether the stack's name was substituted for COMPOSE_PROJECT_NAME."""
+    needed: list[str] = field(default_factory=list)
+    """For `swarmpy run`, the names of the services that must start before its own."""
     left_out: list[dict[str, Any]] = field(default_factory=list, repr=False)
     """The specs of the services that `swarmpy run` does not add. They may decide where it runs."""
 
@@ -49,6 +51,7 @@ def convert(project: Project, namespace: str, routed: Collection[str] = ()) -> S
         raise ComposeError(project.unresolved[0], "this value has a variable; load with interpolation")
     scope = Scope(project.model, namespace)
     stack = Stack(warnings=list(project.warnings), uses_name=project.uses_name)
+    stack.needed = [scope.service_name(key) for key in project.needed]
     networks: dict[str, Section] = {}
     for name, service in project.model["services"].items():
         spec = _add_service(name, service, scope, stack)

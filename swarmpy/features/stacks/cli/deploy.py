@@ -140,15 +140,15 @@ def add_temporary(parsed: ParsedArgs, key: str) -> str:
     client = Client(parsed.host, timeout=DEPLOY_TIMEOUT)
     parsed.values["run"] = key
     project, stack, record, _ = _load(client, name, parsed, [])
-    own, *needed = map(Scope(project.model, name).service_name, (key, *project.needed))
+    own = Scope(project.model, name).service_name(key)
     existing = [item["Spec"] for item in list_stack_objects(client, name, "/services")]
     deployed = {spec["Name"]: spec for spec in existing if TEMPORARY_LABEL not in spec["Labels"]}
     single_run.check_same_stack(project, name, deployed)
-    single_run.keep_only(project, name, stack, {own, *needed, *deployed})
+    single_run.keep_only(project, name, stack, {own, *stack.needed, *deployed})
     if unset := variables.missing(client, project, stack, record["variables"], parsed):
         lines = map(escape_control, unset.values())
         raise CommandError("\n".join([*lines, "Set each in the environment or in .env, if only to nothing."]))
-    absent = sorted(set(needed) - deployed.keys())
+    absent = sorted(set(stack.needed) - deployed.keys())
     single_run.keep_only(project, name, stack, {own, *absent})
     if not single_run.skip_deployed_images(project, name, stack, deployed):
         parsed.values["resolve-image"] = "never"

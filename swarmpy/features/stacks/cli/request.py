@@ -25,7 +25,7 @@ def describe_stack(
             if kind != "network" or is_external(definition)
         ],
         "Binds": sources or binds.describe(project),
-        "Needed": [scope.service_name(key) for key in project.needed],
+        "Needed": stack.needed,
         "Locations": stack.locations,
         "Optional": stack.optional,
         "Variables": names_in_effect(project),
