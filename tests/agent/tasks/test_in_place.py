@@ -12,6 +12,7 @@ from swarmpy.model import messages as m
 from swarmpy.model.labels.lifecycle_hooks import POST_START
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Resource
+from swarmpy.plan.orchestrator.in_place import RESTART_STEP
 from swarmpy.ports import EngineError
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.disk import SimDisk
@@ -180,8 +181,12 @@ def test_hooks_run_once_in_a_container(monkeypatch: pytest.MonkeyPatch) -> None:
         first = await crash(rig, task("t1", Labels=labels))
         await crash(rig, task("t2", "t1", Labels=labels))
         first.error = "cannot start"
-        second = await run(rig, task("t3", "t2", Labels=labels))
+        second = await crash(rig, task("t3", "t2", Labels=labels))
         assert ran == [first.id, second.id]
+        by_deployment = task("t4", "t3", Labels=labels)
+        template = json.loads(by_deployment.template) | {"ForceUpdate": RESTART_STEP}
+        assert await run(rig, replace(by_deployment, template=json.dumps(template))) is second
+        assert ran == [first.id, second.id, second.id]
 
     rig.run(scenario)
 

@@ -80,6 +80,12 @@ def _may_wait(now: int, owner: LocalTask, local: LocalTask) -> bool:
     return local.status.state < TaskState.PREPARING or now < local.status.at + timeout
 
 
+def hooks_passed(old: LocalTask, new: LocalTask) -> int:
+    """Return how many `post_start` hooks to skip. As under Compose, a deployment's restart runs all."""
+    before, after = (template_view(one.assigned.template).force_update for one in (old, new))
+    return old.hooks_passed if before == after else 0
+
+
 def has_successor(node_state: WorkerState, local: LocalTask) -> bool:
     """Return whether another task is to take over this one's container."""
     return any(local.id in other.assigned.predecessors for other in node_state.tasks.values())

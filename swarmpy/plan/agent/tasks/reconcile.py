@@ -483,7 +483,7 @@ def _plan_takeover(
     if lookup is not None:
         lookup = hostnames.Lookup(lookup.sources, hostnames.record_of(task, offer.container.hostname))
     folders = log_folders(template_view(task.template).container)
-    hooks = offer.owner.hooks_passed
+    hooks = in_place.hooks_passed(offer.owner, local)
     return (TakeOver(local.id, offer.container.id, task.name, connections, lookup, folders, hooks),)
 
 
