@@ -83,7 +83,7 @@ def _nanoseconds(text: str | None) -> int | None:
 
 
 def _container(service: Section, scope: Scope) -> Json:
-    add, drop = grammar.merge_capabilities(service.get("cap_add", []), service.get("cap_drop", []))
+    add, drop = _capabilities(service)
     environment = service.get("environment", {})
     hosts = (entry.partition(":") for entry in service.get("extra_hosts", ()))
     return omit_empty(
@@ -125,6 +125,14 @@ def _container(service: Section, scope: Scope) -> Json:
         StopGracePeriod=_nanoseconds(service.get("stop_grace_period")),
         Healthcheck=_healthcheck(service.get("healthcheck")),
     )
+
+
+def _capabilities(service: Section) -> tuple[list[str], list[str]]:
+    """Return those to add and to drop. With ALL in both, the Engine still drops the ones that are named."""
+    add, drop = service.get("cap_add", []), service.get("cap_drop", [])
+    if "ALL" in map(grammar.normalize_capability, add):
+        drop = [name for name in drop if grammar.normalize_capability(name) != "ALL"]
+    return grammar.merge_capabilities(add, drop)
 
 
 def _credentials(service: Section) -> Json | None:

@@ -125,6 +125,8 @@ def test_host_addresses_are_kept() -> None:
 def test_oom_score_and_conflicting_capabilities() -> None:
     spec = container(stack_of(service("oom_score_adj: -5\ncap_add: [all]\ncap_drop: [ALL]")))
     assert (spec["OomScoreAdj"], spec["CapabilityAdd"], spec.get("CapabilityDrop")) == (-5, ["ALL"], None)
+    spec = container(stack_of(service("cap_add: [all]\ncap_drop: [ALL, NET_RAW]")))
+    assert (spec["CapabilityAdd"], spec["CapabilityDrop"]) == (["ALL"], ["CAP_NET_RAW"])
 
 
 def test_service_level_resources() -> None:
