@@ -104,6 +104,18 @@ def test_tasks_run_only_where_the_source_is_until_the_next_deployment_finds_more
     assert (step.action, step.restarts) == ("update", 0)
 
 
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_volume_that_is_bound_to_a_folder_runs_where_that_has_data(replicas):
+    driver = {"Name": "local", "Options": {"type": "none", "o": "bind", "device": PATH}}
+    mount = {"Type": "volume", "Source": "vol", "Target": "/v", "VolumeOptions": {"DriverConfig": driver}}
+    stage, app = cluster(w1=EMPTY, w2=DATA), service("app", replicas, mounts=[mount])
+    stage.deploy(app)
+    assert stage.nodes_of("app") == ["w2"] * replicas
+    stage.sources["w1"] = {PATH: OLD_DATA}
+    assert [step.restarts for step in stage.deploy(app)] == [0]
+    assert stage.nodes_of("app") == ["w2"] * replicas
+
+
 def test_empty_directory_does_not_stand_in_for_one_of_the_project():
     stage = cluster(m1=DATA, w1=EMPTY, w2=EMPTY)
     stage.deploy(WEB, binds={PATH: Bind(project_path="x", has_content=True)})

@@ -12,18 +12,19 @@ from dataclasses import dataclass
 from typing import NoReturn
 
 from swarmpy.features.stacks.plan.deploy.model import Bind, OptionalKeys, StackError, Survey
+from swarmpy.model import storage
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
 from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service
-from swarmpy.model.specs import Mount, ServiceSpec
+from swarmpy.model.specs import ContainerSpec, Mount, ServiceSpec
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan import constraints
 from swarmpy.plan.api_socket import is_docker_socket
 from swarmpy.plan.scheduler import filters
 from swarmpy.plan.volumes import affinity
-from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes
+from swarmpy.plan.volumes.mounts import is_local, node_name, requested_volume, task_volumes
 from swarmpy.state.cluster_state import ClusterState
 
 _NO_DATA = f"if it holds no data, mount it read-only or set the label {AFFINITY_LABEL}={NONE}"
@@ -49,6 +50,22 @@ def checked_mounts(spec: ServiceSpec) -> list[Mount]:
         if mount.type == "bind" and mount.source.startswith("/") and not is_docker_socket(mount)
         if "{{" not in mount.source and "\0" not in mount.source
     ]
+
+
+def bound_volumes(container: ContainerSpec) -> list[Mount]:
+    """Return the volumes whose `device` is a node's folder, each as a bind mount of that folder."""
+    volumes = (mount for mount in container.mounts if mount.type in ("", "volume"))
+    return [
+        Mount(type="bind", source=path, target=mount.target, read_only=mount.read_only)
+        for mount in volumes
+        if (path := storage.bound_path(requested_volume(mount).options))
+        and "{{" not in path
+        and "\0" not in path
+    ]
+
+
+def _sources(container: ContainerSpec) -> set[str]:
+    return {mount.source for mount in (*container.mounts, *bound_volumes(container))}
 
 
 def may_hold_data(mount: Mount, bind: Bind) -> bool:
@@ -92,6 +109,7 @@ class ServiceBinds:
         """The IDs of the nodes that the file allows."""
         self.favoured: set[str] = set()
         """Those that suit the services with which it shares namespaces."""
+        self.mounts += filter(self._having, bound_volumes(spec.task_template.container))
         tasks = state.tasks_of(old.id) if old else ()
         started = (task for task in tasks if task.status.container_id)
         self._tasks = sorted(
@@ -255,7 +273,7 @@ class ServiceBinds:
         """Return the nodes on which the deployed service uses the source."""
         if not self._mounted_before(mount):
             return set()
-        tasks = [t for t in self._tasks if any(m.source == mount.source for m in t.view.container.mounts)]
+        tasks = [task for task in self._tasks if mount.source in _sources(task.view.container)]
         texts = (text for text in self._old_constraints() if text.startswith("node.id=="))
         pinned = {key for text in texts for key in text.removeprefix("node.id==").split("|")}
         if len(pinned) == 1:
@@ -392,7 +410,7 @@ class ServiceBinds:
         return self.spec.labels.get(AFFINITY_LABEL, default) != NONE
 
     def _mounted_before(self, mount: Mount) -> bool:
-        return self.old is not None and any(m.source == mount.source for m in checked_mounts(self.old.view))
+        return self.old is not None and mount.source in _sources(self.old.view.task_template.container)
 
     def _replaces_source(self, mount: Mount) -> bool:
         """Return whether the mount takes the target of another source, or is new while one with data goes."""

@@ -11,6 +11,7 @@ from typing import Any
 from swarmpy.features.stacks.plan.deploy.bind_placement import (
     Placement,
     ServiceBinds,
+    bound_volumes,
     checked_mounts,
     may_hold_data,
 )
@@ -41,7 +42,8 @@ def paths_to_inspect(stack: Stack) -> dict[str, bool]:
     """Return the sources that `resolve` needs in its survey, each with whether it needs details."""
     paths = dict.fromkeys(sorted(stack.replaced_sources), True)
     for text, _ in stack.services:
-        for mount in checked_mounts(service_view(text)):
+        spec = service_view(text)
+        for mount in (*checked_mounts(spec), *bound_volumes(spec.task_template.container)):
             bind = stack.binds.get(mount.source, Bind())
             paths[mount.source] = any(
                 (paths.get(mount.source), bind.project_path, may_hold_data(mount, bind))
@@ -59,6 +61,7 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
         ServiceBinds(state, view, stack.binds, survey, homes, stack.optional.get(view.name, OptionalKeys()))
         for view in map(service_view, texts.values())
         if any(mount.type == "bind" for mount in view.task_template.container.mounts)
+        or bound_volumes(view.task_template.container)
     ]
     favour_one_node(state, map(service_view, texts.values()), services)
     delivery = Delivery(stack.name)

@@ -6,7 +6,12 @@ input may have changed unseen: with the code that waits for it, or in a folder o
 
 from contextlib import suppress
 
-from swarmpy.features.stacks.plan.deploy.bind_placement import Placement, checked_mounts, is_node_constraint
+from swarmpy.features.stacks.plan.deploy.bind_placement import (
+    Placement,
+    bound_volumes,
+    checked_mounts,
+    is_node_constraint,
+)
 from swarmpy.features.stacks.plan.deploy.model import Difference, Stack
 from swarmpy.model import storage
 from swarmpy.model.errors import ClusterError
@@ -17,7 +22,6 @@ from swarmpy.plan.admission import image_references
 from swarmpy.plan.admission.service import normalise
 from swarmpy.plan.orchestrator.progress import has_exhausted_restarts
 from swarmpy.plan.releases.data import is_undone
-from swarmpy.plan.volumes.mounts import requested_volume
 from swarmpy.state.cluster_state import ClusterState
 
 _CONSTRAINTS = "TaskTemplate.Placement.Constraints"
@@ -54,10 +58,8 @@ def _node_folder(spec: ServiceSpec) -> str:
 
     What is sent with the release is no mount by now, so a change there changes the job.
     """
-    volumes = (mount for mount in spec.task_template.container.mounts if mount.type in ("", "volume"))
-    paths = [mount.source for mount in checked_mounts(spec)]
-    paths += (storage.bound_path(requested_volume(mount).options) for mount in volumes)
-    return next((path for path in paths if path and not storage.is_system_path(path)), "")
+    mounts = (*checked_mounts(spec), *bound_volumes(spec.task_template.container))
+    return next((mount.source for mount in mounts if not storage.is_system_path(mount.source)), "")
 
 
 def _gets_new_image(state: ClusterState, text: str) -> bool:
