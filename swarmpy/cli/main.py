@@ -108,16 +108,17 @@ def _dispatch(argv: list[str]) -> int:
         if global_args.has("host") or not global_args.get_str("context"):
             raise CommandError("--context needs a name, and cannot be combined with --host", EXIT_BAD_FLAG)
         contexts.override(global_args.get_str("context"))
-    return _dispatch_command(rest, global_args.get_str("host"))
+    global_args.words = argv[: len(argv) - len(global_args.args)]
+    return _dispatch_command(rest, global_args)
 
 
-def _dispatch_command(argv: list[str], host: str) -> int:
+def _dispatch_command(argv: list[str], global_args: ParsedArgs) -> int:
     name = argv[0]
     rest = argv[1:]
     if name == "__complete":
-        return complete(rest, host)
+        return complete(rest, global_args.get_str("host"))
     if name in commands.TOP_LEVEL:
-        return _run_command(commands.load_top_level(name), f"swarmpy {name}", rest, host)
+        return _run_command(commands.load_top_level(name), f"swarmpy {name}", rest, global_args)
     if name not in commands.GROUPS:
         hint = did_you_mean(commands.subcommands_named(name)) or suggest(
             name, [*commands.GROUPS, *commands.TOP_LEVEL, "help"]
@@ -125,10 +126,10 @@ def _dispatch_command(argv: list[str], host: str) -> int:
         raise CommandError(
             f"swarmpy: unknown command: swarmpy {name}{hint}\n\nRun 'swarmpy --help' for more information"
         )
-    return _run_group(commands.load_group(name, rest[0] if rest else ""), rest, host)
+    return _run_group(commands.load_group(name, rest[0] if rest else ""), rest, global_args)
 
 
-def _run_group(group: CommandGroup, argv: list[str], host: str) -> int:
+def _run_group(group: CommandGroup, argv: list[str], global_args: ParsedArgs) -> int:
     path = f"swarmpy {group.name}"
     if not argv or argv[0] in ("-h", "--help"):
         print(group_help(group))
@@ -141,7 +142,7 @@ def _run_group(group: CommandGroup, argv: list[str], host: str) -> int:
         )
     if subgroup := group.subgroup(argv[0]):
         if len(argv) == 1 or argv[1].startswith("-"):
-            return _run_group(subgroup, argv[1:], host)
+            return _run_group(subgroup, argv[1:], global_args)
         argv = [f"{argv[0]} {argv[1]}", *argv[2:]]
     command = group.find(argv[0])
     if command is None:
@@ -152,11 +153,12 @@ def _run_group(group: CommandGroup, argv: list[str], host: str) -> int:
             f"swarmpy: unknown command: {path} {argv[0]}{hint}\n\n"
             f"Usage:  {path}\n\nRun '{path} --help' for more information"
         )
-    return _run_command(command, f"{path} {command.name}", argv[1:], host)
+    return _run_command(command, f"{path} {command.name}", argv[1:], global_args)
 
 
-def _run_command(command: Command, path: str, argv: list[str], host: str) -> int:
-    parsed = ParsedArgs(path, host)
+def _run_command(command: Command, path: str, argv: list[str], global_args: ParsedArgs) -> int:
+    parsed = ParsedArgs(path, global_args.get_str("host"))
+    parsed.global_words, parsed.words = global_args.words, argv
     usage = f"\n\nUsage:  {command.usage(path)}\n\nRun '{path} --help' for more information"
     try:
         flags.parse(command, argv, parsed)

@@ -5,7 +5,7 @@ from typing import Any
 
 from swarmpy.compose import keys, namespaces, shortforms
 from swarmpy.compose.errors import ComposeError
-from swarmpy.compose.readers import Reader, Section, boolean, lenient, pairs, parsed, sequence, string
+from swarmpy.compose.readers import Reader, Section, boolean, lenient, pairs, parsed, sequence, size, string
 from swarmpy.compose.scope import omit_empty
 from swarmpy.model.labels import lifecycle_hooks
 from swarmpy.model.labels.engine_options import OPTIONS, Option
@@ -40,16 +40,14 @@ _HOOK_FIELDS = {
 FIELDS: dict[str, Reader] = {
     **{key: sequence(keys.record(f"services.{key}", _HOOK_FIELDS, "command")) for key in _HOOKS},
     **{option.key: _option(option) for option in OPTIONS},
+    "mem_reservation": size,
 }
 
 
 def labels(service: Section) -> dict[str, str]:
     """Return the labels that the service's keys stand for. Raises ComposeError."""
-    found = {
-        option.label: service[option.key]
-        for option in OPTIONS
-        if option.accepts(service.get(option.key) or "")
-    }
+    texts = {option: str(service.get(option.key) or "") for option in OPTIONS}
+    found = {option.label: text for option, text in texts.items() if option.accepts(text)}
     for key, label in _HOOKS.items():
         if not service.get(key):
             continue

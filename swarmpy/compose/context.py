@@ -2,12 +2,13 @@
 
 import os
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from swarmpy.compose.errors import ComposeError, message
 from swarmpy.compose.problems import Problems, strict
+from swarmpy.compose.reading import Evidence, Reading, kept_warning
 from swarmpy.model.text import NOT_UTF8, TextError, decode_text
 
 PROJECT_NAME = "COMPOSE_PROJECT_NAME"
@@ -100,17 +101,6 @@ class EnvOverlay(Protocol):
         """Take note of a required file that is missing. Loading goes on without it."""
 
 
-@dataclass(frozen=True, slots=True)
-class EnvSyntax:
-    """What decides whether a short `env_file` has Compose's syntax, or is literal as in Docker's stacks."""
-
-    is_compose: bool = False
-    running: Callable[[], Iterable[Mapping[str, str]]] = tuple
-    """Returns the variables of each deployed service. A file that they got in Compose's syntax keeps it."""
-    merges_as_compose: bool = False
-    """Whether an empty value overrides and stays empty, and `environment` wins over any file's `env_file`."""
-
-
 @dataclass
 class Context:
     """What is needed to read one file. Copies for other files share the warnings and the budget."""
@@ -127,7 +117,11 @@ class Context:
     uses: list[VariableUse] = field(default_factory=list)
     env_files: list[EnvFile] = field(default_factory=list)
     overlay: EnvOverlay | None = None
-    env_syntax: EnvSyntax = field(default_factory=EnvSyntax)
+    reading: Reading = field(default_factory=Reading)
+    kept: set[str] = field(default_factory=set)
+    """The names of the services that keep a value in Docker's reading."""
+    skipped_override: tuple[str, str] | None = None
+    """The default file and its override file, if only the first is read."""
     problems: Problems = field(default_factory=strict)
     contents: dict[str, bytes] = field(default_factory=dict, repr=False)
     """The files that have been read, by path. A pipe could not be read again."""
@@ -145,14 +139,24 @@ class Context:
         project = self.project_name.value
         if name != PROJECT_NAME or not project or value == project:
             return value
-        if value is None and not has_default:
+        if value is None and (self.reading.is_complete or not has_default):
             self.project_name.used = True
             return project
-        effect = "takes its default" if value is None else "keeps the value that you set"
-        self.warn(
-            where, f"{name} {effect}, as in `docker stack deploy`; `docker compose -p {project}` sets it"
-        )
+        if value is None:
+            self.warn(where, kept_warning(f"{name}, which takes its default here,"))
         return value
+
+    def service_name(self, key: str, own: str | None) -> str:
+        """Return the name in the cluster of the service `key`, whose `x-swarmpy-name` is `own`."""
+        return own or f"{self.project_name.value}_{key}"
+
+    def keeps(self, service: str, where: str, subject: str, evidence: Evidence | None = None) -> bool:
+        """Return whether a value on which the readings differ keeps Docker's. If so, that is reported."""
+        if not self.reading.is_kept(service, evidence):
+            return False
+        self.kept.add(service)
+        self.warn(where, kept_warning(subject))
+        return True
 
     def warn(self, where: str, text: str) -> None:
         """Record a warning."""

@@ -13,6 +13,7 @@ from swarmpy.compose.context import Context
 from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.interpolation import interpolate
 from swarmpy.compose.problems import strict
+from swarmpy.compose.reading import environment_of
 
 _KEY = re.compile(r"(?:export[ \t]+)?([\w.\[\]-]+)[ \t]*(?:([=:])[ \t]*|(?=\n)|\Z)")
 _QUOTED = re.compile(r""""((?:[^"\\]|\\.)*+)"|'((?:[^'\\]|\\.)*+)'""", re.DOTALL)
@@ -117,7 +118,7 @@ def _quiet(context: Context) -> Context:
 
 def _has_compose_syntax(text: str, context: Context, earlier: Mapping[str, str] | None) -> bool:
     """Return whether a short `env_file` is read as in Compose. That never changes a value that runs."""
-    if context.env_syntax.is_compose:
+    if context.reading.env_files:
         return True
     literal = read_literal(text, "", _quiet(context))
     if isinstance(literal, int):
@@ -129,7 +130,7 @@ def _has_compose_syntax(text: str, context: Context, earlier: Mapping[str, str] 
     as_docker = {(key, value) for key, (value, _) in literal.items()}
     if as_docker == parsed.items():
         return False
-    running = {pair for variables in context.env_syntax.running() for pair in variables.items()}
+    running = {pair for spec in context.reading.deployed.values() for pair in environment_of(spec).items()}
     return running.isdisjoint(as_docker - parsed.items()) and bool(running & (parsed.items() - as_docker))
 
 

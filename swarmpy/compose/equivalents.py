@@ -7,7 +7,7 @@ is therefore a warning too, and never an error.
 import base64
 import json
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -146,7 +146,7 @@ class _Conflict(Exception):
     """The key cannot be applied to this service. The argument says why."""
 
 
-def dig(spec: Json, path: str) -> Any:
+def dig(spec: Mapping[str, Any], path: str) -> Any:
     """Return the value at a dotted path, or None."""
     value: Any = spec
     for key in path.split("."):

@@ -23,6 +23,15 @@ class NoComposeFile(ComposeError):
     """No file was named, and none has a default name."""
 
 
+class UnchosenOverride(ComposeError):
+    """No file was named, and nobody has said whether the default one's override file applies."""
+
+    def __init__(self, base: str, override: str) -> None:
+        super().__init__(f"{override}:1", "Compose reads this file too, but it may be meant for development")
+        self.base = base
+        self.override = override
+
+
 def quote(text: str) -> str:
     """Quote text from a file for a message, shortened to 80 characters."""
     return f'"{text}"' if len(text) <= 80 else f'"{text[:77]}..."'

@@ -8,29 +8,28 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from swarmpy.compose import dependencies, document, keys, precedence, schema, single_run
+from swarmpy.compose import dependencies, discovery, document, kept, keys, precedence, schema, single_run
 from swarmpy.compose.build import set_default_context
 from swarmpy.compose.context import (
     PROJECT_NAME,
     Context,
     EnvFile,
     EnvOverlay,
-    EnvSyntax,
     VariableUse,
     display_name,
 )
 from swarmpy.compose.envfile import read_dotenv, read_env_file
-from swarmpy.compose.errors import ComposeError, NoComposeFile, quote, suggest
-from swarmpy.compose.merge import KINDS, merge_files, merge_included, merge_service
+from swarmpy.compose.errors import ComposeError, quote, suggest
+from swarmpy.compose.merge import KINDS, Owner, merge_files, merge_included, merge_service
 from swarmpy.compose.problems import Problems, strict
 from swarmpy.compose.project import Project
 from swarmpy.compose.readers import Section, string
+from swarmpy.compose.reading import Reading, kept_warning
+from swarmpy.compose.scope import NAME_KEY
 
-DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 COMMIT_VARIABLE = "SWARMPY_COMMIT"
 MAX_CHAIN = 16
 """Maximum depth of `include`, and of `extends`."""
-_OVERRIDE_FILES = tuple(name.replace(".", ".override.") for name in DEFAULT_FILES)
 _File = tuple[str, document.Node]
 """A file's path and its parsed content."""
 
@@ -46,11 +45,12 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
     commit: str = "",
     overlay: EnvOverlay | None = None,
     problems: Problems | None = None,
-    env_syntax: EnvSyntax | None = None,
+    reading: Reading | None = None,
+    reads_override: bool | None = False,
     contents: dict[str, bytes] | None = None,
     run: single_run.Run | None = None,
 ) -> Project:
-    """Load and merge Compose files. "-" is standard input; with no files, look for a default name.
+    """Load and merge Compose files. "-" is standard input; without files, `discovery` finds them.
 
     Variables come from `environ`, then from `env_files` or else the `.env` beside the first file. `name` is
     the stack's name and `commit` the project's git commit, if they are known. With `problems`, a missing
@@ -59,16 +59,13 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
     """
     provided = {COMMIT_VARIABLE: commit, **environ} if commit else environ
     context = Context(provided, interpolate=interpolate, overlay=overlay, problems=problems or strict())
-    context.env_syntax = env_syntax or EnvSyntax()
-    if contents is not None:
-        context.contents = contents
-    by_default = not files
-    files = files or [_default_file(context)]
-    context, from_files = _project_context(context, os.path.dirname(os.path.abspath(files[0])), env_files, "")
-    if by_default:
-        _warn_if_set("COMPOSE_FILE", "-c", files[0], context)
-    if not env_files:
-        _warn_if_set("COMPOSE_ENV_FILES", "--env-file", files[0], context)
+    context.reading = reading or Reading()
+    context.contents = {} if contents is None else contents
+    env_files = env_files or discovery.env_files(context)
+    context, from_files = _project_context(context, _directory_of(files), env_files, "")
+    files = files or discovery.compose_files(context, reads_override)
+    if _directory_of(files) != context.directory:  # the `.env` that has named them wins over their own
+        context, _ = _project_context(context, _directory_of(files), env_files, "")
     parsed = [(path, _parse(path, "", context)) for path in files]
     context.project_name.value = name or _project_name(parsed, context)
     model = _load_files(parsed, context, "", ())
@@ -76,7 +73,6 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
     needed = single_run.activate(defined, run) if run else []
     model["services"] = _select_services(model, profiles, environ, context)
     inactive = [service for key, service in defined.items() if key not in model["services"]]
-    _warn_of_relative_devices(model, context)
     if env_files and interpolate:
         precedence.warn_of_overruled(context, from_files)
         precedence.warn_of_unread(context)
@@ -92,15 +88,16 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
         context.uses,
         context.env_files,
         context.problems,
-        context.env_syntax.merges_as_compose,
+        context.reading,
+        context.kept,
+        context.skipped_override,
         run=run.key if run else "",
         needed=[key for key in needed if key in model["services"]],
     )
 
 
-def _warn_if_set(variable: str, flag: str, path: str, context: Context) -> None:
-    if context.variables.get(variable):
-        context.warn(f"{display_name(path)}:1", f"{variable} is not read; name the files with {flag}")
+def _directory_of(files: Sequence[str]) -> str:
+    return os.path.dirname(os.path.abspath(files[0])) if files else os.getcwd()
 
 
 def _project_name(files: Sequence[_File], context: Context) -> str:
@@ -126,6 +123,7 @@ def _select_services(
         wanted = service.pop("profiles", None)
         if not wanted or "*" in active or active.intersection(wanted):
             _check_image(name, service)
+            kept.settle(name, service, context)
             _resolve_environment(name, service, environ, context)
             services[name] = service
     if not services:
@@ -146,28 +144,19 @@ def _check_image(name: str, service: Section) -> None:
     raise ComposeError(service.where, f"service {quote(name)} has no image; set `image` or `build`")
 
 
-def _warn_of_relative_devices(model: Section, context: Context) -> None:
-    for name, volume in model.get("volumes", {}).items():
-        options = volume.get("driver_opts", {})
-        is_bind = {"bind", "rbind"}.intersection(options.get("o", "").split(","))
-        if is_bind and not options.get("device", "/").startswith(("/", "$", "{{")):
-            context.warn(
-                options.at("device"),
-                f"the device of volume {quote(name)} stays relative, as in `docker stack deploy`; Compose "
-                f"makes it {context.path(options['device'])}. Write an absolute path on the nodes",
-            )
-
-
-def _default_file(context: Context) -> str:
-    found = [name for name in DEFAULT_FILES if os.path.isfile(name)]
-    if not found:
-        names = ", ".join(DEFAULT_FILES)
-        raise NoComposeFile("", f"no Compose file in the working directory ({names}); name one with -c")
-    if len(found) > 1:
-        context.warn(f"{found[0]}:1", f"using this file, not {', '.join(found[1:])}; choose with -c")
-    for override in filter(os.path.isfile, _OVERRIDE_FILES):
-        context.warn(f"{override}:1", f"this file is not read; to apply it, pass -c {found[0]} -c {override}")
-    return found[0]
+def _resolve_device(name: str, volume: Section, context: Context) -> None:
+    """Make the `device` of a bind volume absolute, under the same conditions as Compose."""
+    options = volume.get("driver_opts", {})
+    device = options.get("device", "")
+    if (volume.get("driver"), options.get("o")) != ("local", "bind") or device.startswith("{{"):
+        return
+    if not device or context.path(device) == device:
+        return
+    if context.reading.is_complete:
+        volume["driver_opts"] = options.clone()
+        volume["driver_opts"]["device"] = context.path(device)
+    else:
+        context.warn(options.at("device"), kept_warning(f"the relative device of volume {quote(name)}"))
 
 
 def _project_context(
@@ -219,12 +208,14 @@ def _load_files(files: Sequence[_File], context: Context, where: str, chain: tup
             extender = _Extender(real, model["services"], context)
             model["services"] = model["services"].clone()
             for name in model["services"]:
-                model["services"][name] = extender.resolve(real, name, context, ())
+                model["services"][name] = extender.extended(real, name)
         result = model if result is None else merge_files(result, model, context)
     if result is None:
         raise ComposeError(where, "`include` names no file; add a path")
     for service in result.get("services", {}).values():
         set_default_context(service, context)
+    for name, volume in result.get("volumes", {}).items():
+        _resolve_device(name, volume, context)
     return result
 
 
@@ -234,7 +225,7 @@ def _add_included(model: Section, included: Section, context: Context) -> None:
         own = model.setdefault(kind, Section(definitions.where))
         for name, definition in definitions.items():
             if name not in own.tags and own.setdefault(name, definition) != definition:
-                own[name] = merge_included(kind, definition, own[name], context)
+                own[name] = merge_included(kind, name, definition, own[name], context)
 
 
 def _include(model: Section, entry: Section, parent: Context, chain: tuple[str, ...]) -> None:
@@ -277,8 +268,14 @@ class _Extender:
         self.files: dict[str, Mapping[str, Any]] = {path: services}
         self.root = context
 
-    def resolve(self, path: str, name: str, context: Context, chain: tuple[str, ...]) -> Section:
+    def extended(self, path: str, name: str) -> Section:
         """Return the service `name` of the file `path`, merged onto the services that it extends."""
+        owner = name, self.files[path][name].get(NAME_KEY)
+        return self._resolve(path, name, self.root, (), owner)
+
+    def _resolve(
+        self, path: str, name: str, context: Context, chain: tuple[str, ...], owner: Owner
+    ) -> Section:
         found = self.files[path][name]
         service: Section = (
             found if isinstance(found, Section) else schema.service(found, f"services.{name}", context)
@@ -298,9 +295,9 @@ class _Extender:
                 reference.where, f"{display_name(path)} has no service {quote(parent)}; {advice}"
             )
         _check_chain(chain, f"{path}#{parent}", "extends", reference.where)
-        base = self.resolve(path, parent, context, chain)
+        base = self._resolve(path, parent, context, chain, owner)
         context.budget.spend(reference.where, *_weight(base))
-        result = merge_service(base, service, context, extends=True)
+        result = merge_service(owner, base, service, context, extends=True)
         result.where = service.where
         return result
 
@@ -392,7 +389,7 @@ def _fill_empty_variables(
     """Give each variable that has no value, or an empty one, its value from the user's environment."""
     where = variables.where
     for key, value in variables.items():
-        if value == "" and context.env_syntax.merges_as_compose:
+        if value == "" and context.reading.variables:
             continue
         if value == "":  # it may be empty on purpose, so only a release's record tells of a loss
             is_set = key in environ

@@ -1,15 +1,19 @@
 """Merge rules for override files and `extends`, applied to normalised sections.
 
 Mappings merge by key and lists are appended, except as listed below. Inputs are never modified.
+These are Compose's rules. Docker's apply to what a stack runs with them; see `reading`.
 """
 
 import posixpath
 import re
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
 from typing import Any
 
 from swarmpy.compose.context import Context
 from swarmpy.compose.readers import Section
+from swarmpy.compose.reading import kept_warning
+from swarmpy.compose.scope import NAME_KEY
 
 KINDS = ("services", "networks", "volumes", "secrets", "configs")
 _REPLACED = {("command",), ("entrypoint",), ("healthcheck", "test")}
@@ -25,18 +29,8 @@ _DURATIONS = {
     "monitor",
     "window",
 }
-_IDENTITY: dict[tuple[str, ...], Callable[[Section], Hashable]] = {
-    ("ports",): lambda port: (
-        port.get("published") or ("target", port["target"]),
-        port.get("protocol") or "tcp",
-    ),
-    ("volumes",): lambda mount: mount["target"],
-    ("devices",): lambda device: device["target"],
-    ("secrets",): lambda reference: reference["source"],
-    ("configs",): lambda reference: reference["source"],
-}
-"""Lists in which an entry replaces the earlier entries that have the same identity."""
-_IN_COMPOSE = _IDENTITY | {
+_Path = tuple[str, ...]
+_IDENTITY: dict[_Path, Callable[[Section], Hashable]] = {
     ("ports",): lambda port: (
         port.get("host_ip"),
         port.get("published"),
@@ -44,11 +38,20 @@ _IN_COMPOSE = _IDENTITY | {
         port.get("protocol") or "tcp",
     ),
     ("volumes",): lambda mount: posixpath.normpath(mount["target"]),
+    ("devices",): lambda device: device["target"],
     ("secrets",): lambda item: posixpath.join("/run/secrets", item.get("target") or item["source"]),
     ("configs",): lambda item: posixpath.join("/", item.get("target") or item["source"]),
 }
-"""The identities that Compose uses."""
+"""Lists in which an entry replaces the earlier entries that have the same identity."""
+_DOCKER_IDENTITY: dict[_Path, Callable[[Section], Hashable]] = {
+    ("ports",): lambda port: (port.get("published") or (port["target"],), port.get("protocol") or "tcp"),
+    ("secrets",): lambda reference: reference["source"],
+    ("configs",): lambda reference: reference["source"],
+}
+"""What else makes two entries the same in Docker's reading."""
 
+Owner = tuple[str, str | None]
+"""The key of the service that gets the result of a merge, and its `x-swarmpy-name`."""
 Combine = Callable[[str, Any, Any], Any]
 
 
@@ -64,95 +67,124 @@ def _merge(base: Section, override: Section, combine: Combine) -> Section:
     return result
 
 
-def _merge_list(base: list[Any], override: list[Any], path: tuple[str, ...], context: Context) -> list[Any]:
-    if path not in _IDENTITY:
-        return base + override
+def _without(base: list[Any], override: list[Any], identity: Callable[[Section], Hashable]) -> list[Any]:
+    """Return the entries of `base` that `override` does not replace. An entry with a variable is text."""
 
-    def identities(entry: Any) -> list[Hashable]:
-        return [entry if isinstance(entry, str) else table[path](entry) for table in (_IDENTITY, _IN_COMPOSE)]
+    def key(entry: Any) -> Hashable:
+        return entry if isinstance(entry, str) else identity(entry)
 
-    by_docker = {identities(entry)[0]: entry for entry in override}
-    by_compose = {identities(entry)[1] for entry in override}
-    kept = []
-    for entry in base:
-        docker, compose = identities(entry)
-        if docker in by_docker and compose not in by_compose:
-            context.warn(
-                by_docker[docker].where,
-                f"this entry of {path[0]} replaces the one at {entry.where}, as in `docker stack deploy`; "
-                "Compose keeps both",
-            )
-        if docker not in by_docker and compose not in by_compose:
-            kept.append(entry)
-    return kept + override
+    replaced = set(map(key, override))
+    return [entry for entry in base if key(entry) not in replaced]
 
 
-def _replaces(path: tuple[str, ...], base: Any, override: Any) -> bool:
-    if path == ("logging",):
-        return len({base.get("driver"), override.get("driver")} - {None, ""}) == 2
-    return path in _REPLACED or (len(path) == 2 and path[0] == "ulimits")
-
-
-def _is_skipped(path: tuple[str, ...], value: Any, context: Context) -> bool:
+def _is_empty_to_docker(path: _Path, value: Any) -> bool:
     """Whether Docker takes this value of an override file for unset."""
-    if isinstance(value, Section) or context.env_syntax.merges_as_compose:
+    if isinstance(value, Section) or path == ("privileged",):  # `false` must withdraw the privilege
         return False
-    if path[0] == "environment":
-        return not value and not context.variables.get(path[-1])
-    if path == ("privileged",):
-        return False  # Docker ignores the key, and `false` must withdraw the privilege
     if path[0] == "depends_on" or _FREE_FORM.intersection(path[-2:-1]) or path[-1] in _ZERO_COUNTS:
         return False
     return not value or (path[-1] in _DURATIONS and re.fullmatch(r"[0.a-z]+", value) is not None)
 
 
-def merge_service(base: Section, override: Section, context: Context, *, extends: bool = False) -> Section:
-    """Merge two definitions of a service. With Docker's reading, a later file's empty values are skipped."""
+@dataclass(frozen=True)
+class _ServiceMerge:
+    """One way to merge two definitions of a service."""
 
-    def section(old: Section, new: Section, parent: tuple[str, ...]) -> Section:
+    context: Context
+    extends: bool
+    as_docker: bool
+
+    def service(self, base: Section, override: Section) -> Section:
+        result = self._section(base, override, ())
+        for key in ("command", "entrypoint"):
+            is_null = key in override.locations and key not in override
+            if is_null and not self.as_docker:
+                result.pop(key, None)
+        return result
+
+    def _section(self, base: Section, override: Section, parent: _Path) -> Section:
         def combine(key: str, first: Any, second: Any) -> Any:
             path = (*parent, key)
-            if not extends and _is_skipped(path, second, context):
-                is_lost = first != second if path[0] == "environment" else first
-                if is_lost and (path in _REPLACED or not isinstance(first, list)):
-                    context.warn(
-                        new.at(key),
-                        f"an empty, zero or false {'.'.join(path)} does not override an earlier file, as in "
-                        "`docker stack deploy`; tag it with !override",
-                    )
+            if self._is_skipped(path, first, second, override.at(key)):
                 return first
-            if not extends and path[::2] == ("networks", "aliases"):
-                if lost := [alias for alias in first if alias not in second]:
-                    context.warn(
-                        new.at(key),
-                        f"these aliases replace {', '.join(lost)}, as in `docker stack deploy`; Compose "
-                        "keeps both. Repeat them here, or tag the list with !override",
-                    )
-                return second
-            if _replaces(path, first, second):
+            if self._replaces(path, first, second):
                 return second
             if isinstance(first, Section):
-                return section(first, second, path)
-            return _merge_list(first, second, path, context) if isinstance(first, list) else second
+                return self._section(first, second, path)
+            return self._list(first, second, path) if isinstance(first, list) else second
 
-        return _merge(old, new, combine)
+        return _merge(base, override, combine)
 
-    return section(base, override, ())
+    def _is_skipped(self, path: _Path, first: Any, second: Any, where: str) -> bool:
+        if self.extends or self.context.reading.variables or path == ("environment",):
+            return False
+        if path[0] != "environment":
+            return self.as_docker and _is_empty_to_docker(path, second)
+        if second or self.context.variables.get(path[-1]):
+            return False
+        if first != second:  # all services of the stack skip it, as they may share the value
+            self.context.warn(
+                where,
+                f"an empty {'.'.join(path)} does not override an earlier file, as in `docker stack deploy`; "
+                "tag it with !override",
+            )
+        return True
+
+    def _replaces(self, path: _Path, first: Any, second: Any) -> bool:
+        if path == ("logging",):
+            return len({first.get("driver"), second.get("driver")} - {None, ""}) == 2
+        if path[::2] == ("networks", "aliases"):
+            return self.as_docker and not self.extends
+        return path in _REPLACED or (len(path) == 2 and path[0] == "ulimits")
+
+    def _list(self, base: list[Any], override: list[Any], path: _Path) -> list[Any]:
+        if self.as_docker and path in _DOCKER_IDENTITY:
+            base = _without(base, override, _DOCKER_IDENTITY[path])
+        if path in _IDENTITY:
+            return _without(base, override, _IDENTITY[path]) + override
+        if self.as_docker or path == ("env_file",):  # `kept` settles a file that is named twice
+            return base + override
+        present = set(map(_spelling, base))
+        return base + [entry for entry in override if _spelling(entry) not in present]
 
 
-def _override_service(base: Section, override: Section, context: Context) -> Section:
+def _spelling(entry: Any) -> str:
+    command = entry.get("command") if isinstance(entry, Section) else None
+    return repr(entry) + getattr(command, "text", "")
+
+
+def merge_service(
+    owner: Owner, base: Section, override: Section, context: Context, *, extends: bool = False
+) -> Section:
+    """Merge two definitions of a service, by Docker's rules only if the deployed service has those."""
+    result = _ServiceMerge(context, extends, as_docker=False).service(base, override)
+    name = context.service_name(*owner)
+    if not context.reading.is_kept(name):
+        return result
+    kept = _ServiceMerge(context, extends, as_docker=True).service(base, override)
+    for key in sorted(result.keys() | kept.keys()):
+        if result.get(key) != kept.get(key):
+            context.keeps(name, override.at(key), f"the merging of services.{owner[0]}.{key}")
+    return kept
+
+
+def _owner(key: str, base: Section, override: Section) -> Owner:
+    return key, override.get(NAME_KEY) or base.get(NAME_KEY)
+
+
+def _override_service(key: str, base: Section, override: Section, context: Context) -> Section:
     tagged = {"env_file", "environment"} & {*override.tags} or getattr(
         override.get("environment"), "tags", None
     )
-    is_as_docker = not tagged and not context.env_syntax.merges_as_compose
+    is_as_docker = not tagged and not context.reading.variables
     if override.get("env_file") and "environment" in base and is_as_docker:
         # In Docker, a later file's env_file wins over an earlier file's environment.
         base = base.clone()
         earlier = base["environment"]
         base["env_file"] = [*base.get("env_file", []), Section(override.at("env_file"), values=earlier)]
-        shared = {key: earlier[key] for key in override.get("environment", ()) if key in earlier}
+        shared = {name: earlier[name] for name in override.get("environment", ()) if name in earlier}
         base["environment"] = Section(earlier.where, **shared)
-    result = merge_service(base, override, context)
+    result = merge_service(_owner(key, base, override), base, override, context)
     if base.get("volumes") and "volumes" not in override.tags:
         # Docker sorts merged mounts. A different order would restart tasks when the other tool deploys.
         result["volumes"] = sorted(
@@ -161,53 +193,47 @@ def _override_service(base: Section, override: Section, context: Context) -> Sec
     return result
 
 
-def _replace_definition(path: str, base: Section, override: Section, context: Context) -> Section:
-    """Replace a network, volume, secret or config, and warn of the settings that Compose would keep."""
-    if lost := list(_lost_keys(base, override)):
-        context.warn(
-            override.where,
-            f"{path} replaces its definition at {base.where}, as in `docker stack deploy`, and loses "
-            f"{', '.join(lost)}; Compose keeps them. Repeat them here, or tag the definition with !override",
-        )
+def _merge_definition(base: Section, override: Section) -> Section:
+    """Merge two definitions of a network, volume, secret or config."""
+
+    def combine(_key: str, first: Any, second: Any) -> Any:
+        if isinstance(first, Section) and isinstance(second, Section):
+            return _merge_definition(first, second)
+        if isinstance(first, list):  # a network's pools: only the later ones count, completed by subnet
+            earlier = {pool.get("subnet"): pool for pool in first}
+            return [_merge_definition(earlier.get(pool.get("subnet"), pool), pool) for pool in second]
+        return second
+
+    return _merge(base, override, combine)
+
+
+def _override_definition(path: str, base: Section, override: Section, context: Context) -> Section:
+    """Docker replaces a definition whole. That holds for a stack, as its data outlasts its services."""
+    merged = _merge_definition(base, override)
+    if context.reading.is_complete:
+        return merged
+    if merged != override:
+        context.warn(override.where, kept_warning(f"{path}, which replaces the one at {base.where},"))
     return override
 
 
-def _lost_keys(base: Section, override: Section) -> Iterator[str]:
-    for key, value in base.items():
-        if key in override.tags or value is False:
-            continue
-        other = override.get(key, Section())
-        if isinstance(value, Section) and value and isinstance(other, Section):
-            yield from (f"{key}.{inner}" for inner in _lost_keys(value, other))
-        elif key not in override or (isinstance(value, list) and value != override[key]):
-            yield key
-
-
-def _merge_deeply(base: Section, override: Section) -> Section:
-    return _merge(
-        base,
-        override,
-        lambda _, old, new: _merge_deeply(old, new) if type(old) is type(new) is Section else new,
-    )
-
-
 def merge_files(base: Section, override: Section, context: Context) -> Section:
-    """Apply an override file. Services merge; a network, volume, secret or config is replaced whole."""
+    """Apply an override file."""
 
     def combine(kind: str, first: Any, second: Any) -> Any:
         if kind not in KINDS:
             return second
         if kind == "services":
-            return _merge(first, second, lambda _, old, new: _override_service(old, new, context))
+            return _merge(first, second, lambda key, old, new: _override_service(key, old, new, context))
         return _merge(
-            first, second, lambda key, old, new: _replace_definition(f"{kind}.{key}", old, new, context)
+            first, second, lambda key, old, new: _override_definition(f"{kind}.{key}", old, new, context)
         )
 
     return _merge(base, override, combine)
 
 
-def merge_included(kind: str, included: Section, own: Section, context: Context) -> Section:
-    """Merge a file's definition onto the one that it includes, by Compose's rules."""
+def merge_included(kind: str, key: str, included: Section, own: Section, context: Context) -> Section:
+    """Merge a file's definition onto the one that it includes."""
     if kind == "services":
-        return merge_service(included, own, context, extends=True)
-    return _merge_deeply(included, own)
+        return merge_service(_owner(key, included, own), included, own, context, extends=True)
+    return _merge_definition(included, own)

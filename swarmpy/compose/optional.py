@@ -15,6 +15,7 @@ from swarmpy.compose.project import Project
 from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import Scope, omit_empty
 from swarmpy.compose.service import PREDEFINED_NETWORKS, service_networks
+from swarmpy.compose.shortforms import published_range
 from swarmpy.model import platforms
 from swarmpy.model.labels.routes import NOT_HTTP
 from swarmpy.model.limits import MAX_ALIASES
@@ -52,8 +53,15 @@ def convert(project: Project, scope: Scope, specs: dict[str, Json], warnings: li
             RestartInPlace="restart_policy" not in service.get("deploy", {}),
             PullPolicy=service.get("pull_policy", ""),
             RoutePort=_only_port(service),
+            PortRanges=list(_port_ranges(service)),
         )
     return result
+
+
+def _port_ranges(service: Section) -> Iterator[Json]:
+    for port in service.get("ports", ()):
+        if offered := published_range(port):
+            yield {"Target": port["target"], "First": offered[0], "Last": offered[-1]}
 
 
 def _only_port(service: Section) -> int:

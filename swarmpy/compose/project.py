@@ -9,6 +9,7 @@ from swarmpy.compose.context import EnvFile, VariableUse
 from swarmpy.compose.merge import KINDS
 from swarmpy.compose.problems import Problems, strict
 from swarmpy.compose.readers import Section
+from swarmpy.compose.reading import Reading
 from swarmpy.compose.schema import Variable
 
 
@@ -43,7 +44,11 @@ class Project:
     variables: list[VariableUse] = field(default_factory=list, repr=False)
     env_files: list[EnvFile] = field(default_factory=list, repr=False)
     problems: Problems = field(default_factory=strict, repr=False, compare=False)
-    is_read_as_compose: bool = False
+    reading: Reading = field(default_factory=Reading)
+    kept: set[str] = field(default_factory=set)
+    """The names of the services that keep a value in Docker's reading."""
+    skipped_override: tuple[str, str] | None = None
+    """The default file and its override file, if only the first was read."""
     run: str = ""
     needed: list[str] = field(default_factory=list)
     """For `swarmpy run`, the key of its service, and those of the services that must start before it."""

@@ -83,7 +83,7 @@ _long_port = record(
     "services.ports",
     {
         "target": integer(1, 65535),
-        "published": parsed(shortforms.port_range, "use a port up to 65535, or a range such as 8000-8010"),
+        "published": parsed(shortforms.published, "use a port up to 65535, or a range such as 8000-8010"),
         "protocol": choice("tcp", "udp", "sctp", fold=True),
         "mode": choice("ingress", "host"),
         "host_ip": parsed(lambda text: text and grammar.parse_host_address(text), "use an IP address"),
@@ -95,14 +95,9 @@ _long_port = record(
 def _port(node: Node, path: str, context: Context) -> list[Any]:
     if isinstance(node.value, dict):
         ports = [_long_port(node, path, context)]
-        published = ports[0].get("published")
-        if isinstance(published, range):
-            ports = [Section(node.where, **{**ports[0], "published": number}) for number in published]
     else:
         ports = shortforms.port(node, path, context)
-    context.budget.spend(node.where, len(ports))
-    if len(ports) > 1 and ports[0]["target"] == ports[1]["target"]:
-        context.warn(node.where, f"{path} publishes every port of the range; Compose picks one of them")
+    context.budget.spend(node.where, sum(len(shortforms.published_range(port)) or 1 for port in ports))
     for port in ports:
         if isinstance(port, Section) and port.get("host_ip") in ("0.0.0.0", "::"):  # noqa: S104 - not a bind
             del port["host_ip"]
@@ -111,16 +106,6 @@ def _port(node: Node, path: str, context: Context) -> list[Any]:
 
 def _ports(node: Node, path: str, context: Context) -> list[Any]:
     return [port for ports in sequence(_port)(node, path, context) for port in ports]
-
-
-def _entrypoint(node: Node, path: str, context: Context) -> Any:
-    if not (words := shortforms.command(node, path, context)):
-        context.warn(
-            node.where,
-            f"an empty {path} keeps the image's, as in `docker stack deploy`; Compose removes it. "
-            'To remove it, write `entrypoint: [""]`',
-        )
-    return words
 
 
 _long_mount = record(
@@ -325,7 +310,7 @@ SERVICE_FIELDS: dict[str, Reader] = {
     **dict.fromkeys(("init", "privileged", "read_only", "stdin_open", "tty"), boolean),
     **dict.fromkeys(("cap_add", "cap_drop", "profiles"), _strings),
     **dict.fromkeys(("dns", "dns_search"), _one_or_more),
-    **dict.fromkeys(("mem_limit", "mem_reservation", "shm_size"), size),
+    **dict.fromkeys(("mem_limit", "shm_size"), size),
     **dict.fromkeys(("labels", "sysctls"), pairs()),
     **dict.fromkeys(("secrets", "configs"), sequence(_file_reference)),
     "build": build.section,
@@ -339,7 +324,7 @@ SERVICE_FIELDS: dict[str, Reader] = {
     routes.KEY: sequence(routes.route, single=True),
     "device_cgroup_rules": sequence(devices.cgroup_rule),
     "devices": sequence(devices.device),
-    "entrypoint": _entrypoint,
+    "entrypoint": shortforms.command,
     "env_file": sequence(short_or_long(_short_env_file, _env_file), single=True),
     "environment": pairs(None),
     "extends": shorthand(

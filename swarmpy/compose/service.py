@@ -1,11 +1,13 @@
 """Conversion of one normalised Compose service to the ServiceSpec that docker CLI 28 sends."""
 
+from collections.abc import Sequence
 from typing import Any
 
 from swarmpy.compose import addresses, canary, container_labels, dependencies, devices, replication, routes
 from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, IMAGE_LABEL, Scope, is_external, omit_empty, omit_none
+from swarmpy.compose.shortforms import published_range
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels import registry as service_labels
 from swarmpy.model.syntax import durations, grammar
@@ -89,7 +91,7 @@ def _container(service: Section, scope: Scope) -> Json:
     return omit_empty(
         Image=service["image"],
         Labels=scope.labels(service) | devices.container_labels(service) | container_labels.labels(service),
-        Command=list(service.get("entrypoint", ())),
+        Command=_entrypoint(service),
         Args=list(service.get("command", ())),
         Hostname=service.get("hostname"),
         Env=sorted(key if value is None else f"{key}={value}" for key, value in environment.items()),
@@ -133,6 +135,13 @@ def _capabilities(service: Section) -> tuple[list[str], list[str]]:
     if "ALL" in map(grammar.normalize_capability, add):
         drop = [name for name in drop if grammar.normalize_capability(name) != "ALL"]
     return grammar.merge_capabilities(add, drop)
+
+
+def _entrypoint(service: Section) -> list[str]:
+    """A spec cannot have an empty entrypoint, so one empty word removes the image's."""
+    if "entrypoint" not in service:
+        return []
+    return list(service["entrypoint"]) or [""]
 
 
 def _credentials(service: Section) -> Json | None:
@@ -239,17 +248,27 @@ def _attachments(name: str, service: Section, scope: Scope) -> list[Json]:
     return sorted(result, key=lambda item: item.get("Target", ""))
 
 
+def _published(port: Section, service: Section) -> Sequence[int]:
+    """Of a range, each replica takes one port, as in Compose. The daemon replaces those that are in use."""
+    if not (offered := published_range(port)):
+        return [port.get("published", 0)]
+    replicas = service.get("deploy", {}).get("replicas", service.get("scale", 1))
+    return offered[: 1 if port.get("mode") == "host" else max(replicas, 1)]
+
+
 def _ports(service: Section) -> list[Json]:
     ports = [
         omit_empty(
             Protocol=port.get("protocol"),
             TargetPort=port["target"],
-            PublishedPort=port.get("published"),
+            PublishedPort=number,
             PublishMode=port.get("mode"),
             HostIP=port.get("host_ip"),
         )
-        for port in sorted(service.get("ports", ()), key=lambda port: port.get("published", 0))
+        for port in service.get("ports", ())
+        for number in _published(port, service)
     ]
+    ports.sort(key=lambda port: port.get("PublishedPort", 0))
     # As in Compose, a published port may be repeated.
     return list({repr(port) if "PublishedPort" in port else id(port): port for port in ports}.values())
 
@@ -278,7 +297,7 @@ def _resources(service: Section, resources: Json) -> Json:
     )
     reservations = omit_empty(
         NanoCPUs=amount("reservations", "cpus"),
-        MemoryBytes=amount("reservations", "memory", "mem_reservation"),
+        MemoryBytes=amount("reservations", "memory"),
         GenericResources=[
             {"DiscreteResourceSpec": omit_empty(Kind=item["kind"], Value=item["value"])} for item in generic
         ],

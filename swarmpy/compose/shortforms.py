@@ -4,6 +4,7 @@ import re
 from typing import Any
 
 from swarmpy.compose import readers
+from swarmpy.compose.command_lines import CommandLine
 from swarmpy.compose.context import Context
 from swarmpy.compose.document import Node
 from swarmpy.compose.errors import ComposeError, quote
@@ -14,8 +15,6 @@ from swarmpy.model.syntax import grammar
 PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
 _PORT_KEYS = {"TargetPort": "target", "PublishedPort": "published", "Protocol": "protocol",
               "PublishMode": "mode", "HostIP": "host_ip"}  # fmt: skip
-_WORD_PART = re.compile(r"""([^ \t\r\n'"\\]+)|\\(.)|'([^']*)'|"((?:[^"\\]|\\.)*+)\"""", re.DOTALL)
-_SEPARATOR = re.compile(r"(?:[ \t\r\n]+|#[^\n]*)*+")
 _strings = readers.sequence(string)
 
 
@@ -24,7 +23,7 @@ class ShortMount(Section):
 
 
 def port(node: Node, path: str, context: Context) -> list[Any]:
-    """Read `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]` as one long-form entry per port."""
+    """Read `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]` as one long-form entry per target port."""
     text = string(node, path, context)
     if is_unresolved(text, node, context):
         return [text]
@@ -34,17 +33,29 @@ def port(node: Node, path: str, context: Context) -> list[Any]:
         raise ComposeError(
             node.where, f"{path}: {str(error)[:200]}; write [[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]"
         ) from None
+    if len(ports) > 1 and ports[0]["TargetPort"] == ports[1]["TargetPort"]:
+        ports = [ports[0] | {"PublishedPort": f"{ports[0]['PublishedPort']}-{ports[-1]['PublishedPort']}"}]
     ports.sort(key=lambda item: f"{item['TargetPort']}/")  # Docker orders a range as text
     return [Section(node.where, **{_PORT_KEYS[key]: value for key, value in item.items()}) for item in ports]
 
 
-def port_range(text: str) -> range:
-    """Read the long form's `published`: a port, a range, or empty."""
-    match = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text or "0")
-    ports = range(int(match[1]), int(match[2] or match[1]) + 1) if match else range(0)
+def _port_range(text: str) -> range:
+    match = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
+    return range(int(match[1]), int(match[2] or match[1]) + 1) if match else range(0)
+
+
+def published(text: str) -> int | str:
+    """Read the long form's `published`: a port, empty for 0, or a range, which stays text."""
+    ports = _port_range(text or "0")
     if not 0 < len(ports) <= MAX_PORTS or ports[-1] > 65535:
         raise ValueError(text)
-    return ports
+    return ports[0] if len(ports) == 1 else f"{ports[0]}-{ports[-1]}"
+
+
+def published_range(entry: Section | str) -> range:
+    """Return the ports that an entry of `ports` offers for its target, or none unless there is a choice."""
+    text = entry.get("published") if isinstance(entry, Section) else None
+    return _port_range(text) if isinstance(text, str) else range(0)
 
 
 def volume(node: Node, path: str, context: Context) -> Section | str:
@@ -75,25 +86,6 @@ def volume(node: Node, path: str, context: Context) -> Section | str:
     return result
 
 
-def split_words(text: str) -> list[str]:
-    """Split a command line as Docker does. Unlike in `shlex`, `#` starts a comment only before a word."""
-    words: list[str] = []
-    position = 0
-    while gap := _SEPARATOR.match(text, position):
-        position = gap.end()
-        if position == len(text):
-            break
-        parts = []
-        while match := _WORD_PART.match(text, position):
-            part = match[match.lastindex or 0]
-            parts.append(re.sub(r"(?s)\\(.)", r"\1", part) if match.lastindex == 4 else part)
-            position = match.end()
-        if text[position : position + 1] not in " \t\r\n":
-            raise ValueError("a quote or backslash is not closed")
-        words.append("".join(parts))
-    return words
-
-
 def command(node: Node, path: str, context: Context) -> list[str] | str:
     """Read a list of arguments, or a string that is split into one."""
     if isinstance(node.value, list):
@@ -101,23 +93,7 @@ def command(node: Node, path: str, context: Context) -> list[str] | str:
     text = string(node, path, context)
     if is_unresolved(text, node, context):
         return text
-    try:
-        words = split_words(text)
-    except ValueError as error:
-        raise ComposeError(node.where, f"{path}: {error}; close it, or write the command as a list") from None
-    if difference := _compose_difference(text):
-        context.warn(node.where, f"{path} {difference}. Quote that word, or write the command as a list")
-    return words
-
-
-def _compose_difference(text: str) -> str:
-    """Return how Compose's reading of a command line differs from Docker's, or an empty string."""
-    unquoted = _WORD_PART.sub(lambda part: part[1] or "_", text)
-    if re.search(r"(?:^|[ \t\r\n])#", unquoted):
-        return "ends its line at `#`, as in `docker stack deploy`; Compose keeps the rest"
-    if operator := re.search(r"[;&|<>]", unquoted):
-        return f"passes `{operator[0]}` to the program, as no shell runs it; Compose drops it and the rest"
-    return ""
+    return CommandLine(text, node.where, path)
 
 
 def health_test(node: Node, path: str, context: Context) -> list[str]:

@@ -6,13 +6,14 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.compose import addresses, equivalents, keys, namespaces, optional, routes
+from swarmpy.compose import addresses, equivalents, keys, namespaces, optional, placeholders, routes
 from swarmpy.compose.build import image_name
 from swarmpy.compose.context import read_bytes
 from swarmpy.compose.errors import ComposeError, message, quote
 from swarmpy.compose.merge import KINDS
 from swarmpy.compose.project import Project
 from swarmpy.compose.readers import Section
+from swarmpy.compose.reading import kept_warning
 from swarmpy.compose.scope import Scope, is_external, omit_empty
 from swarmpy.compose.service import service_networks, service_spec
 
@@ -69,6 +70,7 @@ def convert(project: Project, namespace: str, routed: Collection[str] = ()) -> S
     inactive = dict(zip(project.inactive_names, project.inactive, strict=True))
     namespaces.apply(project.model["services"], inactive, specs)
     stack.optional = optional.convert(project, scope, specs, stack.warnings)
+    _finish_reading(project, specs, stack)
     for kind, bodies, definitions in (
         ("network", stack.networks, networks),
         ("secret", stack.secrets, project.model.get("secrets", {})),
@@ -100,6 +102,30 @@ def convert(project: Project, namespace: str, routed: Collection[str] = ()) -> S
     stack.services.sort(key=lambda spec: spec["Name"])
     stack.warnings += _external_warnings(project.model)
     return stack
+
+
+def _finish_reading(project: Project, specs: dict[str, dict[str, Any]], stack: Stack) -> None:
+    for name, spec in specs.items():
+        keeps_templates = _escape_templates(name, spec, project, stack.warnings)
+        stack.optional[spec["Name"]]["ReadAsCompose"] = not (keeps_templates or spec["Name"] in project.kept)
+
+
+def _escape_templates(name: str, spec: dict[str, Any], project: Project, warnings: list[str]) -> bool:
+    """Make text of each `{{` that is not Swarm's. Return whether the service keeps one as a template."""
+    where = project.model["services"][name].where
+    escapes = {text: placeholders.escaped(text) for text in placeholders.texts_of(spec)}
+    running = placeholders.texts_of(project.reading.deployed.get(spec["Name"], {}))
+    kept = {text for text, escaped in escapes.items() if escaped != text and text in running}
+    if kept and project.reading.is_kept(spec["Name"]):
+        warnings.append(message(where, kept_warning(f"`{{{{` in services.{name}")))
+    else:
+        kept.clear()
+    if any(placeholders.has_misspelling(text) for text, escaped in escapes.items() if escaped != text):
+        text = f"services.{name} has a `{{{{...}}}}` that resembles a placeholder of Swarm, but stays text"
+        warnings.append(message(where, f"{text}; if it is meant for Swarm, check its spelling"))
+    if escapes:
+        placeholders.rewrite(spec, lambda text: text if text in kept else escapes.get(text, text))
+    return bool(kept)
 
 
 def _drop_implied_update(spec: dict[str, Any], service: Section, *, is_routed: bool) -> None:

@@ -9,9 +9,11 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from swarmpy.compose import discovery
 from swarmpy.compose.context import VariableUse
 from swarmpy.compose.equivalents import dig
 from swarmpy.compose.project import Project
+from swarmpy.compose.reading import environment_of
 from swarmpy.compose.scope import Scope
 from swarmpy.compose.stack import Stack
 
@@ -44,7 +46,7 @@ def names_in_effect(project: Project) -> list[str]:
 
 def names_referred_to(project: Project) -> set[str]:
     """Return the names of the variables that the files or the loader ask for."""
-    names = {"COMPOSE_PROFILES", "HOME", *(use.name for use in project.variables)}
+    names = {"COMPOSE_PROFILES", "HOME", *discovery.VARIABLES, *(use.name for use in project.variables)}
     for kind in ("secrets", "configs"):
         definitions = project.model.get(kind, {}).values()
         names.update(one["environment"].name for one in definitions if "environment" in one)
@@ -108,11 +110,6 @@ def holders(use: VariableUse, key: str, environment: Mapping[str, str]) -> list[
     entries = environment.items() if key in ("environment", "") else ()
     names = [name for name, value in entries if use.text in (value, f"{name}={value}")]
     return [name for name in names if use.path.endswith(f".environment.{name}")] or names
-
-
-def environment_of(spec: Json) -> dict[str, str]:
-    """Return the variables of a service's spec."""
-    return dict(entry.partition("=")[::2] for entry in dig(spec, f"{_CONTAINER}.Env") or ())
 
 
 def _text(spec: Json, path: str) -> str:

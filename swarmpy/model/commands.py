@@ -232,9 +232,10 @@ class ConfirmPassword(Command, frozen=True, kw_only=True, tag="confirm-password"
 
 
 class RecordComposeReading(Command, frozen=True, kw_only=True, tag="record-compose-reading"):
-    """Create a stack's `ComposeReading`."""
+    """Create a stack's `ComposeReading`, or complete it."""
 
     stack: str
+    is_complete: bool = False
 
 
 class RunJob(Command, frozen=True, kw_only=True, tag="run-job"):

@@ -41,6 +41,7 @@ _TEXT = joined(
 _COMMAND = one_of(
     joined("run", "-v", "'a b'", '"c d"', "e\\ f", "#g", "h#i", "&&", "j;", ">k", "'#|'", '"\\""', "''", "$$X", "$SET", separator=" "),
     joined("run", "'a b'", '"c\\\\d"', "'e\\f'", "--x=\"y z\"", "*", "~", "\n", "\t", separator=" "),
+    joined("run", '"a\\nb"', "c\\t", "`d 'e'`", "$$(f | g)", "h\\&", "#i", separator=" "),
     list_of("run", "a b", "#", "$SET"),
 )  # fmt: skip
 _PAIRS = one_of(
@@ -91,11 +92,12 @@ KEYS: dict[str, Draw] = {
         retries=one_of(0, 3),
         disable=_BOOLEAN,
     ),
-    "hostname": one_of("h", "", "$SET"),
+    "hostname": one_of("h", "", "$SET", "{{.Name}}"),
     "init": _BOOLEAN,
     "labels": _PAIRS,
     "logging": mapping(driver=one_of("local", "syslog"), options=mapping(a=one_of("1"), b=one_of("2", "3"))),
     "mem_limit": one_of("64m", "1.5G", 67108864),
+    "mem_reservation": one_of("32m", 8388608),
     "mem_swappiness": one_of(0, 10),
     "networks": one_of(
         list_of("front", "back"), mapping(front=one_of(None, mapping(aliases=list_of("x", "y"))))
@@ -124,14 +126,35 @@ KEYS: dict[str, Draw] = {
 }  # fmt: skip
 
 
+def _definitions(random: Random, *, for_docker: bool) -> dict[str, Any]:
+    """Settings for the top-level networks and volumes. Docker's CLI takes only the subnet of a pool."""
+    labels = mapping(a=one_of("1", "2"), b=one_of("3"))
+    pool = mapping(gateway=one_of("10.9.0.9"), ip_range=one_of("10.9.0.0/25"))(random)
+    if for_docker:
+        pool = {}
+    network = mapping(
+        internal=_BOOLEAN, labels=labels, ipam=one_of({"config": [{"subnet": "10.9.0.0/24", **pool}]})
+    )
+    options = mapping(o=one_of("bind", "bind,ro"), device=one_of("./d", "/d", "~/d"))
+    volume = mapping(
+        name=one_of(f"v{random.randrange(9)}"), labels=labels, driver=one_of("local"), driver_opts=options
+    )
+    return {
+        "networks": {"front": network(random), "back": {}},
+        "volumes": {"data": volume(random), "cache": {}},
+    }
+
+
 def _write_services(name: str, services: dict[str, Any], rest: dict[str, Any]) -> str:
-    """Write service number N on line N + 2, so that a warning's line tells its service."""
+    """Write each service on a line of its own."""
     lines = [f"  {key}: {json.dumps(body, ensure_ascii=False)}" for key, body in services.items()]
     lines += [f"{key}: {json.dumps(body)}" for key, body in rest.items()]
     return write(name, "\n".join(["services:", *lines, ""]))
 
 
-def project(seed: int, layering: str, keys: Sequence[str]) -> tuple[list[str], dict[str, list[Any]]]:
+def project(
+    seed: int, layering: str, keys: Sequence[str], *, for_docker: bool = False
+) -> tuple[list[str], dict[str, list[Any]]]:
     """Write a project. Returns its files, and the two definitions of each service.
 
     `layering` is "single", "override", "extends" or "include". Each of the `keys` is one key for both
@@ -145,9 +168,9 @@ def project(seed: int, layering: str, keys: Sequence[str]) -> tuple[list[str], d
     }
     base = {name: {"image": "i", **first} for name, (first, _) in cases.items()}
     top = {name: second for name, (_, second) in cases.items()}
-    files = [_write_services("base.yaml", base, DEFINITIONS)]
+    files = [_write_services("base.yaml", base, DEFINITIONS | _definitions(random, for_docker=for_docker))]
     if layering == "override":
-        files.append(_write_services("top.yaml", top, {}))
+        files.append(_write_services("top.yaml", top, _definitions(random, for_docker=for_docker)))
     elif layering == "include":
         files = [_write_services("top.yaml", top, {"include": files})]
     elif layering == "extends":

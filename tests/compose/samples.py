@@ -4,7 +4,9 @@ from pathlib import Path
 from typing import Any
 
 from swarmpy.compose import Stack, convert, load
+from swarmpy.compose.reading import Reading
 
+AS_DOCKER = Reading(env_files=False, variables=False, keeps="everything")
 FULL = """\
 version: "3.13"
 x-common: &common

@@ -118,7 +118,6 @@ def test_host_addresses_are_kept() -> None:
         (2, None),
         (3, "::1"),
         (4, None),
-        (5, None),
     ]
 
 
@@ -133,8 +132,8 @@ def test_service_level_resources() -> None:
     stack = stack_of(service("mem_limit: 1g\nmem_reservation: 1k\ncpus: 0.25\npids_limit: 7\nshm_size: 2m"))
     assert stack.services[0]["TaskTemplate"]["Resources"] == {
         "Limits": {"NanoCPUs": 250_000_000, "MemoryBytes": 1 << 30, "Pids": 7},
-        "Reservations": {"MemoryBytes": 1024},
     }
+    assert container(stack)["Labels"]["io.swarmpy.mem-reservation"] == "1024"
     assert container(stack)["Mounts"] == [
         {"Type": "tmpfs", "Target": "/dev/shm", "TmpfsOptions": {"SizeBytes": 2 << 20, "Mode": 0o1777}}
     ]
@@ -188,7 +187,7 @@ def test_keys_without_effect_are_warnings(key: str) -> None:
         ("networks: [n]", ':4: undefined network "n"'),
         ("volumes: ['v:/v']", ':4: undefined volume "v"'),
         ("secrets: [x]", ':4: undefined secret "x"'),
-        ("command: a 'b", ":4: services.a.command: a quote or backslash is not closed"),
+        ("command: a 'b", ":4: services.a.command: a quote, backslash or `$(` is not closed"),
         ("deploy:\n  mode: global\n  replicas: 2", ":6: `replicas` cannot be used"),
         ("cpus: 1\ndeploy: {resources: {limits: {cpus: 2}}}", ":4: cpus and deploy.resources.limits.cpus differ"),
         ('"\\e[2J": 1', ':4: unknown key "\\x1b[2J"'),

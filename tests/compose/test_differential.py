@@ -1,6 +1,6 @@
 """Generated projects, read by swarmpy and by the real `docker compose config` and `docker stack config`.
 
-$SWARMPY_COMPOSE names another Compose program to compare with, and $SWARMPY_COMPOSE_SEEDS the number of projects.
+$SWARMPY_COMPOSE_SEEDS sets the number of projects.
 """
 
 import json
@@ -12,18 +12,27 @@ from typing import Any
 import pytest
 
 from swarmpy.compose import Stack, convert, load
+from swarmpy.compose.problems import Problems
+from tests import docker_compose
 from tests.compose import generated
 from tests.compose.normalise import normalised
-from tests.compose.samples import write
+from tests.compose.samples import AS_DOCKER, write
 
 MORE_SEEDS = os.environ.get("SWARMPY_COMPOSE_SEEDS")
 SEEDS = (0, 1, *(pytest.param(seed, marks=pytest.mark.full) for seed in (2, 3)))
 if MORE_SEEDS:
     SEEDS = range(int(MORE_SEEDS))
-OTHER_COMPOSE = os.environ.get("SWARMPY_COMPOSE")
-OFTEN = ["command", "env_file", "environment", "ports", "volumes", "secrets"]
-if OTHER_COMPOSE:
-    OFTEN.append("environment env_file")  # in Debian 13's Compose, an env file cannot refer to `environment`
+OFTEN = [
+    "command",
+    "entrypoint",
+    "env_file",
+    "environment",
+    "environment env_file",
+    "networks",
+    "ports",
+    "volumes",
+    "secrets",
+]
 DOCKER_KEYS = (
     "cap_add cap_drop command dns dns_search entrypoint hostname init read_only "
     "stop_grace_period sysctls ulimits user working_dir"
@@ -31,9 +40,13 @@ DOCKER_KEYS = (
 """The keys for which the generator writes only what `docker stack` accepts and swarmpy reads in the same way."""
 
 
-def resolved(command: list[str], environ: dict[str, str], *, interpolate: bool) -> Stack:
+def resolved(command: list[str], *, interpolate: bool) -> Stack:
     """Convert the single file, in long forms, that `command` prints."""
-    done = subprocess.run(command, env=environ, capture_output=True, text=True, check=False)
+    here = os.getcwd()
+    environ = {"PATH": os.environ["PATH"], "DOCKER_CONFIG": here, "DOCKER_HOST": f"unix://{here}/none"}
+    done = subprocess.run(
+        command, env=environ | generated.ENVIRON, capture_output=True, text=True, check=False
+    )
     assert done.returncode == 0, done.stderr
     return convert(load([write("resolved.yaml", done.stdout)], environ={}, interpolate=interpolate), "shop")
 
@@ -51,34 +64,29 @@ def meaning(spec: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def is_warned_of(name: str, definitions: list[Any], warnings: list[str]) -> bool:
-    """Whether a warning is about the service's line, or about one of its env files."""
-    places = [rf"\w+\.yaml:{int(name[1:]) + 2}:", *re.findall(r"\w+\.env", json.dumps(definitions))]
-    return any(re.match("|".join(places), warning) for warning in warnings)
-
-
-@pytest.mark.debian13
+@pytest.mark.compose
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize(
-    "layering", ["single", "override", "extends", *(["include"] if OTHER_COMPOSE else [])]
-)
-def test_the_result_is_that_of_compose_or_a_warning_says_so(
-    layering: str, seed: int, debian13_env: dict[str, str]
-) -> None:
-    """Debian 13's Compose cannot override what it includes."""
+@pytest.mark.parametrize("layering", ["single", "override", "extends", "include"])
+def test_the_result_is_that_of_compose_unless_it_cuts_a_command_short(layering: str, seed: int) -> None:
     files, cases = generated.project(seed, layering, [*generated.KEYS, *OFTEN * 5])
-    environ = {key: debian13_env[key] for key in ("PATH", "DOCKER_CONFIG", "DOCKER_HOST")} | generated.ENVIRON
-    program = [OTHER_COMPOSE] if OTHER_COMPOSE else ["docker", "compose"]
-    command = [*program, "-p", "shop", *(f"--file={name}" for name in files), "config", "--format=json"]
-    theirs = resolved(command, environ, interpolate=True)
-    ours = convert(load(files, environ=generated.ENVIRON, name="shop"), "shop")
-    compared = 0
+    flags = [f"--file={name}" for name in files]
+    theirs = resolved([str(docker_compose.PROGRAM), "-p", "shop", *flags, "config"], interpolate=True)
+    problems = Problems()
+    ours = convert(load(files, environ=generated.ENVIRON, name="shop", problems=problems), "shop")
+    refused = dict(re.findall(r"services\.(\w+)\.\w+: Compose would drop `(.)`", "\n".join(problems.errors)))
+    assert len(refused) == len(problems.errors)
+    assert ours.networks == theirs.networks
     for our, their in zip(ours.services, theirs.services, strict=True):
         name = our["Name"].removeprefix("shop_")
-        if not is_warned_of(name, cases[name], ours.warnings):
+        if name in refused:  # ours has the text as its one word
+            assert command_text(their).count(refused[name]) < command_text(our).count(refused[name])
+        else:
             assert meaning(our) == meaning(their), cases[name]
-            compared += 1
-    assert compared > len(cases) / 2
+
+
+def command_text(spec: dict[str, Any]) -> str:
+    container = spec["TaskTemplate"]["ContainerSpec"]
+    return " ".join([*container.get("Command", ()), *container.get("Args", ())])
 
 
 @pytest.mark.docker_cli
@@ -88,11 +96,9 @@ def test_the_result_is_that_of_docker_stack(layering: str, seed: int) -> None:
     unmerged = (
         ["configs", "logging", "secrets"] if layering == "single" else []
     )  # Docker's merge loses entries
-    files, cases = generated.project(seed, layering, [*DOCKER_KEYS.split(), *unmerged] * 4)
-    here = os.getcwd()
-    environ = {"PATH": os.environ["PATH"], "DOCKER_CONFIG": here, "DOCKER_HOST": f"unix://{here}/none"}
+    files, cases = generated.project(seed, layering, [*DOCKER_KEYS.split(), *unmerged] * 4, for_docker=True)
     command = ["docker", "stack", "config", *(f"--compose-file={name}" for name in files)]
-    theirs = resolved(command, environ | generated.ENVIRON, interpolate=False)
-    ours = convert(load(files, environ=generated.ENVIRON, name="shop"), "shop")
+    theirs = resolved(command, interpolate=False)
+    ours = convert(load(files, environ=generated.ENVIRON, name="shop", reading=AS_DOCKER), "shop")
     for our, their in zip(ours.services, theirs.services, strict=True):
         assert our == their, cases[our["Name"].removeprefix("shop_")]

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.compose import convert, load
-from tests.compose.samples import OVERRIDE, bodies, write, write_full
+from tests.compose.samples import AS_DOCKER, OVERRIDE, bodies, write, write_full
 
 pytestmark = pytest.mark.docker_cli
 
@@ -26,7 +26,7 @@ def docker_config(files: list[str]) -> str:
 def test_docker_reads_the_files_the_same_way(overrides: list[str]) -> None:
     files = [write_full(), *(write("override.yaml", text) for text in overrides)]
     theirs = load([write("docker.yaml", docker_config(files))], environ={}, interpolate=False)
-    assert bodies(convert(load(files, environ={}), "s")) == bodies(convert(theirs, "s"))
+    assert bodies(convert(load(files, environ={}, reading=AS_DOCKER), "s")) == bodies(convert(theirs, "s"))
 
 
 def test_docker_loads_our_normalised_output() -> None:

@@ -23,7 +23,7 @@ from tests.compose.normalise import normalised
 Json = dict[str, Any]
 TEXTS = (
     "plain", "$HOME", "${A:-b}", "$$", "1.10", "0755", "1e3", "2024-01-02", "true", "yes", "null", "~", "a: b",
-    "- x", "#c", " lead", "trail ", "two\nlines\n", "'\"", "\\", "`id`", "$(id)", "*a", "&a", "!reset", "{{.X}}",
+    "- x", "#c", " lead", "trail ", "two\nlines\n", "'\"", "\\", "`id`", "$(id)", "*a", "&a", "!reset", "{{.Node.ID}}",
     "é\u2028\x85😀", "\x1b[2J\t", "a=b", "22:22", "=", "x" * 300,
 )  # fmt: skip
 DURATIONS = (1, 1500, 10**6, 5 * 10**9, 10**10, 90 * 10**9, 3600 * 10**9 + 1)

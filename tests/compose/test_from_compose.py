@@ -14,7 +14,7 @@ from swarmpy.model.commands import CreateService
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.state.changes import Put
-from tests.compose.samples import bodies, container, service, stack_of, write
+from tests.compose.samples import AS_DOCKER, bodies, container, service, stack_of, write
 from tests.plan.harness import PlanHarness
 
 CONTAINER = "TaskTemplate.ContainerSpec"
@@ -120,13 +120,19 @@ def test_a_service_that_only_an_inactive_profile_awaits_keeps_its_mode() -> None
     assert stack.services[0]["Mode"] == {"Replicated": {}}
 
 
-@pytest.mark.parametrize(("text", "environ", "value", "warnings"), [
-    ("$COMPOSE_PROJECT_NAME", {}, "shop", 0), ("${COMPOSE_PROJECT_NAME:?}", {}, "shop", 0),
-    ("${COMPOSE_PROJECT_NAME:-own}", {}, "own", 1), ("$COMPOSE_PROJECT_NAME", {"COMPOSE_PROJECT_NAME": "own"}, "own", 1),
+@pytest.mark.parametrize(("text", "environ", "value"), [
+    ("$COMPOSE_PROJECT_NAME", {}, "shop"), ("${COMPOSE_PROJECT_NAME:?}", {}, "shop"),
+    ("${COMPOSE_PROJECT_NAME:-own}", {}, "shop"), ("$COMPOSE_PROJECT_NAME", {"COMPOSE_PROJECT_NAME": "own"}, "own"),
 ])  # fmt: skip
-def test_the_project_name(text: str, environ: dict[str, str], value: str, warnings: int) -> None:
+def test_the_project_name(text: str, environ: dict[str, str], value: str) -> None:
     stack = named_stack(service(f"user: {text}"), **environ)
-    assert (container(stack)["User"], len(stack.warnings)) == (value, warnings)
+    assert (container(stack)["User"], stack.warnings) == (value, [])
+
+
+def test_the_project_name_keeps_its_default_in_dockers_reading() -> None:
+    name = write("compose.yaml", service("user: ${COMPOSE_PROJECT_NAME:-own}"))
+    project = load([name], environ={}, name="shop", reading=AS_DOCKER)
+    assert (project.model["services"]["a"]["user"], len(project.warnings)) == ("own", 1)
 
 
 @pytest.mark.parametrize(("head", "name"), [("", "myapp"), ("name: other\n", "other")])
@@ -182,29 +188,3 @@ def test_repeated_mounts_and_ports_count_once() -> None:
     stack = stack_of(service("volumes: [/a:/x, /b:/x/]\nports: ['80:80', '80:80']"))
     assert [mount["Source"] for mount in container(stack)["Mounts"]] == ["/b"]
     assert len(stack.services[0]["EndpointSpec"]["Ports"]) == 1
-
-
-@pytest.mark.parametrize(("base", "override", "warning"), [
-    ("volumes: {v: {external: true, name: x}}", "volumes: {v: }", "loses external, name;"),
-    ("networks: {n: {internal: true, driver_opts: {encrypted: ''}}}", "networks: {n: {driver_opts: {a: b}}}",
-        "loses internal, driver_opts.encrypted;"),
-    ("volumes: {v: {name: x}}", "volumes: {v: {name: y, labels: [a=b]}}", ""),
-    ("volumes: {v: {name: x}}", "volumes: {v: !override {}}", ""),
-    ("", "volumes: {v: {driver_opts: {type: none, o: bind, device: ./data}}}", "stays relative"),
-    ("", "volumes: {v: {driver_opts: {type: nfs, o: addr=a, device: ':/data'}}}", ""),
-    ("", "services: {a: {command: 'serve --channel #ops'}}", "ends its line at `#`"),
-    ("", "services: {a: {command: 'a && b'}}", "passes `&` to the program"),
-    ("", "services: {a: {command: \"sh -c 'a && b #c' d#e\"}}", ""),
-    ("", "services: {a: {entrypoint: []}}", "keeps the image's"),
-])  # fmt: skip
-def test_warnings_where_compose_differs(base: str, override: str, warning: str) -> None:
-    warnings = named_stack(service("") + base, override).warnings
-    assert [warning in text and text.startswith("1.yaml:1: ") for text in warnings] == [True] * bool(warning)
-
-
-def test_files_that_only_compose_finds_are_reported() -> None:
-    write("docker-compose.yml", service(""))
-    write("compose.override.yaml", "")
-    override, variable = load([], environ={"COMPOSE_FILE": "other.yaml"}).warnings
-    assert override.startswith("compose.override.yaml:1: this file is not read")
-    assert "COMPOSE_FILE is not read" in variable

@@ -10,7 +10,7 @@ from swarmpy.compose import ComposeError, convert, load
 from swarmpy.compose.context import MAX_FILE_BYTES, Context
 from swarmpy.compose.envfile import read_dotenv
 from swarmpy.compose.interpolation import interpolate
-from tests.compose.samples import container, service, stack_of, write
+from tests.compose.samples import AS_DOCKER, container, service, stack_of, write
 
 
 @pytest.mark.parametrize(("text", "expected"), [
@@ -69,9 +69,10 @@ def test_variable_precedence() -> None:
     assert container(convert(project, "s"))["User"] == "-other"
 
 
-def test_a_short_env_file_is_read_as_docker_does() -> None:
+def test_a_short_env_file_in_dockers_reading() -> None:
     write("a.env", 'A=plain\nB="canary" # c\nC=file\n')
-    stack = stack_of(service("env_file: a.env\nenvironment: [C=inline]"))
+    name = write("compose.yaml", service("env_file: a.env\nenvironment: [C=inline]"))
+    stack = convert(load([name], environ={}, reading=AS_DOCKER), "s")
     assert container(stack)["Env"] == ["A=plain", 'B="canary" # c', "C=inline"]
     (warning,) = stack.warnings
     assert warning.startswith("a.env:2: ")
@@ -84,7 +85,8 @@ def test_a_short_env_file_is_read_as_docker_does() -> None:
 ])  # fmt: skip
 def test_other_env_file_forms(form: str, text: str, expected: str) -> None:
     write("a.env", text)
-    stack = stack_of(service(f"env_file: {form}"))
+    name = write("compose.yaml", service(f"env_file: {form}"))
+    stack = convert(load([name], environ={}, reading=AS_DOCKER), "s")
     assert (container(stack)["Env"], stack.warnings) == ([expected], [])
 
 
@@ -106,7 +108,7 @@ def test_merging() -> None:
     )
     stack = convert(load([write("a.yaml", base), write("b.yaml", override)], environ={}), "s")
     ports = [(port["TargetPort"], port["Protocol"]) for port in stack.services[0]["EndpointSpec"]["Ports"]]
-    assert ports == [(1, "tcp"), (2, "tcp"), (53, "udp"), (54, "tcp")]
+    assert ports == [(1, "tcp"), (2, "tcp"), (53, "tcp"), (53, "udp"), (54, "tcp")]
     spec = container(stack)
     assert (spec["Healthcheck"], spec["CapabilityAdd"], spec["Env"]) == (
         {"Test": ["CMD-SHELL", "b"]},
@@ -114,13 +116,6 @@ def test_merging() -> None:
         ["B=2"],
     )
     assert not {"DNSConfig", "TTY"} & spec.keys()
-
-
-def test_an_empty_override_is_reported() -> None:
-    files = [write("a.yaml", service("tty: true")), write("b.yaml", service("tty: false"))]
-    stack = convert(load(files, environ={}), "s")
-    assert container(stack)["TTY"] is True
-    assert stack.warnings[0].startswith("b.yaml:4: an empty, zero or false tty does not override")
 
 
 def test_extends_resolves_paths_beside_the_extended_file() -> None:

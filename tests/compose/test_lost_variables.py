@@ -4,6 +4,7 @@ import pytest
 
 from swarmpy import compose
 from swarmpy.compose.variables import lost_variables, names_in_effect
+from tests.compose.samples import AS_DOCKER
 
 SECRET = "hunter2"
 KNOWN_FROM_SPECS = [
@@ -33,7 +34,8 @@ def load(tmp_path):
 
     def load(keys, more="", **environ):
         (tmp_path / "compose.yaml").write_text(f"services:\n  db:\n    image: db\n    {keys}\n{more}")
-        project = compose.load([str(tmp_path / "compose.yaml")], environ=environ, name="s")
+        reading = AS_DOCKER if "PW: ''" in keys else None  # only Docker fills in an empty value
+        project = compose.load([str(tmp_path / "compose.yaml")], environ=environ, name="s", reading=reading)
         return project, compose.convert(project, "s")
 
     return load

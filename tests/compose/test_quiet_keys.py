@@ -61,7 +61,12 @@ def test_both_forms_of_depends_on_merge_and_survive_stack_config():
             convert(project, "s"),
             convert(load([write("all.yaml", project.dump())], environ={}), "s"),
         )
-        assert stack.optional["s_a"] == {"StartAfter": first, "MayComplete": True, "RestartInPlace": True}
+        assert stack.optional["s_a"] == {
+            "StartAfter": first,
+            "MayComplete": True,
+            "RestartInPlace": True,
+            "ReadAsCompose": True,
+        }
         assert stack.services[0]["Labels"].get("io.swarmpy.depends-on") == label
         assert (again.services, again.optional) == (stack.services, stack.optional)
 

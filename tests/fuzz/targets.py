@@ -57,13 +57,14 @@ from swarmpy.client.ssh import address as ssh_address
 from swarmpy.client.ssh import multiplexer
 from swarmpy.compose import (
     ComposeError,
+    command_lines,
     convert,
     envfile,
     equivalents,
     interpolation,
     load,
+    placeholders,
     schema,
-    shortforms,
 )
 from swarmpy.compose.context import Context
 from swarmpy.features.addresses.adapter.vrrp import packets as survey_packets
@@ -1374,7 +1375,24 @@ def fixed_addresses(text: str) -> None:
 
 @target(st.lists(st.text(max_size=8), max_size=5))
 def compose_commands_round_trip(words: list[str]) -> None:
-    assert shortforms.split_words(shlex.join(words)) == words
+    assert command_lines.split_as_compose(shlex.join(words)) == words
+    assert command_lines.split_as_docker(shlex.join(words)) == words
+
+
+@target(_joined("a", " ", "'", '"', "\\", "`", "$(", ")", "#", "&", ";", ">", "\n", "n"))
+def compose_command_lines(text: str) -> None:
+    line = command_lines.CommandLine(text, "f:1", "command")
+    if not set(text) & set("\\`(#&;<>|"):
+        assert line.as_docker() == (None if line.problem else line)
+
+
+@target(_joined("{", "}", "{{", "}}", " ", '"', "`", ".Names", "{{.Task.Slot}}", "{{end}}", "if ", "-", "\n"))
+def compose_placeholders(text: str) -> None:
+    context = template.TemplateContext("s", "name", "t", "task", "7", template.NodeContext("n"))
+    escaped = placeholders.escaped(text)
+    if escaped != text and not re.search(r"""\{\s*["`]\{""", text):
+        assert template.expand_hostname(escaped, context) == text.replace("{{.Task.Slot}}", "7")
+    assert placeholders.escaped(escaped) == escaped
 
 
 @target(st.text("0123456789.-+:TZhms", max_size=36) | st.datetimes().map(str) | st.text(max_size=8))

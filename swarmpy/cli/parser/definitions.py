@@ -158,7 +158,7 @@ class CommandGroup:
 class ParsedArgs:
     """A parsed command line: flag values, which flags were given, and the arguments."""
 
-    __slots__ = ("args", "given", "host", "path", "values")
+    __slots__ = ("args", "given", "global_words", "host", "path", "values", "words")
 
     def __init__(self, path: str, host: str) -> None:
         self.path = path
@@ -166,6 +166,9 @@ class ParsedArgs:
         self.values: dict[str, Any] = {}
         self.given: set[str] = set()
         self.args: list[str] = []
+        self.global_words: list[str] = []
+        self.words: list[str] = []
+        """What was typed before and after the command's name, for a message that repeats it."""
 
     def has(self, *names: str) -> bool:
         """Return whether any of the flags was given."""

@@ -13,9 +13,11 @@ import msgspec
 from swarmpy.features.git.plan import deployment, preview_hosts, preview_routes, status, variables
 from swarmpy.features.git.plan.builds import Section
 from swarmpy.features.git.plan.remotes import Listing
+from swarmpy.features.stacks.plan import reading
 from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.grants import Grant
+from swarmpy.model.labels.compose import Keeps
 from swarmpy.model.objects import (
     BuildLimits,
     EnvSettings,
@@ -44,6 +46,9 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     env: EnvSettings = EnvSettings()
     compose_env_files: bool = False
     has_compose_reading: bool = False
+    keeps: Keeps = "nothing"
+    reads_override: bool = False
+    """Whether `stack deploy` has chosen the override file for the stack."""
     provided: dict[str, str] = {}
     """swarmpy's own variables. They are interpolated, and are no part of `.env`."""
     withheld: frozenset[tuple[str, str]] = frozenset()
@@ -75,6 +80,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
         owner = Owner(state, follow.id)
         granted = (item for item in state.networks if owner.has_grant(Grant("network", item.name)))
         values, env = variables.stored(settings, previews=bool(follow.parent))
+        override = stored.of(state, follow.parent or follow.id).override
         return cls(
             stack=follow.id,
             files=settings.files,
@@ -82,6 +88,8 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
             env=env,
             compose_env_files=status.origin_of(state, follow).compose_env_files,
             has_compose_reading=(follow.parent or follow.id) in state.compose_readings,
+            keeps=reading.keeps(state, follow.parent or follow.id),
+            reads_override=override is not None and override.is_read,
             provided={preview_hosts.VARIABLE: follow.host} if follow.parent else {},
             withheld=variables.credentials(settings) if follow.parent else frozenset(),
             commit=commit,

@@ -29,6 +29,9 @@ class Option(NamedTuple):
         return re.fullmatch(self.pattern, text, re.ASCII) is not None
 
 
+SOFT_MEMORY_LIMIT = Option(
+    "mem_reservation", "HostConfig.MemoryReservation", r"[1-9][0-9]{0,17}", "use bytes", lambda _: False
+)
 OPTIONS = (
     Option("pid", "HostConfig.PidMode", "host", "use host", bool),
     Option(
@@ -52,6 +55,7 @@ OPTIONS = (
         lambda text: int(text) > DEFAULT_CPU_SHARES,
     ),
     Option("domainname", "Domainname", r"[\w.-]{1,64}", "use a DNS name", lambda _: False),
+    SOFT_MEMORY_LIMIT,
 )
 
 

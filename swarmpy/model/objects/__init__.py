@@ -96,7 +96,13 @@ from swarmpy.model.objects.snapshots import (
     SnapshotState,
     VolumeSnapshot,
 )
-from swarmpy.model.objects.stack_settings import Declared, RouteOptions, RouteSetting, StackSettings
+from swarmpy.model.objects.stack_settings import (
+    Declared,
+    OverrideChoice,
+    RouteOptions,
+    RouteSetting,
+    StackSettings,
+)
 from swarmpy.model.objects.tasks import (
     ADOPTED,
     ADOPTED_LABEL,
@@ -204,6 +210,7 @@ __all__ = [
     "OneOff",
     "OrderFailure",
     "Override",
+    "OverrideChoice",
     "PassedProbe",
     "PortStatus",
     "RebalanceMove",

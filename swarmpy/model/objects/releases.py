@@ -177,7 +177,10 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
 
 
 class ComposeReading(Object, frozen=True, kw_only=True, tag="compose-reading"):
-    """Marks a stack whose env files and overrides are read as Compose reads them. `id` is its name.
+    """Marks a stack whose variables are read as Compose reads them. `id` is its name.
 
     It outlasts `stack rm`, like the volumes, whose data may depend on a value.
     """
+
+    is_complete: bool = False
+    """Whether all else is too, so that nothing keeps the reading of `docker stack deploy`."""

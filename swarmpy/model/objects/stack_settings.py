@@ -28,6 +28,14 @@ class Declared(StrictStruct, frozen=True, kw_only=True):
     """None unless it has a schedule."""
 
 
+class OverrideChoice(StrictStruct, frozen=True, kw_only=True):
+    """Whether a deployment that names no file reads the override file, as the last `-c` has said."""
+
+    base: str
+    override: str
+    is_read: bool
+
+
 class StackSettings(Object, frozen=True, kw_only=True, tag="stack-setting"):
     """`id` is the stack's name. Routes are keyed by address, and services by their full name."""
 
@@ -41,3 +49,4 @@ class StackSettings(Object, frozen=True, kw_only=True, tag="stack-setting"):
     """Whether `--route` was ever given, after which a file's new ports need a grant."""
     declared: dict[str, Declared] = {}
     """What the present release says about each service that settings have changed."""
+    override: OverrideChoice | None = None

@@ -240,7 +240,7 @@ LABELS: dict[str, Rule] = {
     **_prefixed(free, "default.docker-socket", "default.schedule-timezone"),  # the first with the mount
     **_prefixed(free, "default.socket-refusals"),
     **_prefixed(free, "checkpoint", "may-complete", "release-snapshot", "temporary"),
-    **_prefixed(free, "compose", "restart-in-place"),
+    **_prefixed(free, "compose", "docker-reading", "restart-in-place"),
     **_prefixed(free, "built", "built-over", "drain-delay", "listen-wait", "move-timeout", "skip-rebalance"),
     **_prefixed(free, "isolated", "leave-volume", "log-history", "project-mounts"),
     **_prefixed(_replicated_volumes, "replicated-volumes"),

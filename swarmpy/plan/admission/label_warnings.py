@@ -41,6 +41,7 @@ KNOWN = {
     namespaces.LABEL: "container",
     ISOLATED_LABEL: "container",
     **dict.fromkeys((completion.LABEL, compose.LABEL, compose.IN_PLACE_LABEL), "service"),
+    compose.DOCKER_READING_LABEL: "service",
     TEMPORARY_LABEL: "service",
     fixed.SKIPPED_LABEL: "service",
     dependencies.ORDER_LABEL: "service",

@@ -48,6 +48,8 @@ async def test_a_flag_ends_dockers_reading_and_deploys(rig):
     await rig.control.submit(CreateService(id="db", spec=json.dumps(spec)))
     await follow(rig, HTTPS)
     assert await listed() == [("reading", "swarmpy stack follow --read-as-compose shop")]
+    assert "need swarmpy" in (await follow(rig, {"read_as_compose": True}))[1]["message"]
+    rig.control.evolve([Put(replace(rig.control.current.cluster, feature_level=FEATURE_LEVEL))])
     assert (await follow(rig, {"read_as_compose": True}))[1]["deploys"]
     assert (await listed(), "shop" in rig.control.current.compose_readings) == ([], True)
 

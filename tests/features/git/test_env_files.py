@@ -4,10 +4,11 @@ import pytest
 
 from swarmpy.compose import convert
 from swarmpy.compose import load as load_project
-from swarmpy.compose.variables import environment_of
+from swarmpy.compose.reading import environment_of
 from swarmpy.features.git.adapter import loader
 from swarmpy.features.git.port import LoadOptions
 from swarmpy.model.objects import EnvSettings
+from tests.compose.samples import AS_DOCKER
 
 WEB = "services:\n  web:\n    image: web\n"
 DOTENV = f"{WEB}    env_file: .env\n"
@@ -160,7 +161,7 @@ def test_the_commit_is_interpolated_and_does_not_replace_the_dotenv(load):
 @pytest.mark.parametrize("order", ["a.env, {}", "{}, a.env"])
 def test_an_upgraded_stack_gets_what_it_would_without_the_overlay(load, dotenv, order):
     def without_overlay():
-        project = load_project([], environ=STORED, env_files=[loader.EMPTY_FILE])
+        project = load_project([], environ=STORED, env_files=[loader.EMPTY_FILE], reading=AS_DOCKER)
         return {spec["Name"]: spec for spec in convert(project, "shop").services}
 
     entries = order.format("{path: .env, required: false}")
@@ -181,3 +182,22 @@ def test_a_new_stack_reads_quotes_as_compose_does_and_any_stack_keeps_its_readin
         assert env(load(files, deployed=specs(running))) == env(running)
     both = specs(old) | {"shop_other": specs(new)["shop_web"]}
     assert env(load(files, deployed=both)) == env(old)
+
+
+def test_an_override_file_is_skipped_without_advice_to_add_it(load):
+    files = {"compose.yaml": WEB, "compose.override.yaml": "services: {web: {environment: [A=1]}}"}
+    project = load(files)
+    assert env(project) == {}
+    assert project.warnings == (
+        "compose.override.yaml:1: this file is skipped, as it may be meant for development",
+    )
+    assert env(load(files, reads_override=True)) == {"A": "1"}
+    assert load({"compose.yaml": "services: {web: {}}"}).warnings == ()
+
+
+def test_compose_file_may_be_committed_or_stored(load):
+    files = {"compose.yaml": WEB, "prod.yaml": "services: {web: {environment: [A=1]}}"}
+    stored = load(files, variables={"COMPOSE_FILE": "compose.yaml:prod.yaml"})
+    assert (env(stored), stored.warnings) == ({"A": "1"}, ())
+    assert env(load({".env": "COMPOSE_FILE=compose.yaml:prod.yaml"})) == {"A": "1"}
+    assert env(load({}, keeps="deployed")) == {}

@@ -65,8 +65,8 @@ def _start(
     if release.data is not None and release.data.creates:
         check_new(state, clone.source, clone.id)
         changes += history.drop(state, clone.id, history.releases_of(state, clone.id), set())
-        if clone.source in state.compose_readings:
-            changes.append(Put(ComposeReading(id=clone.id), "new clone"))
+        if reading := state.compose_readings.get(clone.source):
+            changes.append(Put(ComposeReading(id=clone.id, is_complete=reading.is_complete), "new clone"))
         elif clone.id in state.compose_readings:
             changes.append(Delete("compose-reading", clone.id, "new clone"))
     else:

@@ -13,9 +13,10 @@ from swarmpy.compose.passwords import unset_passwords
 from swarmpy.compose.precedence import overruled
 from swarmpy.compose.problems import Problems
 from swarmpy.compose.readers import Section
+from swarmpy.compose.reading import environment_of
 from swarmpy.compose.schema import Variable
 from swarmpy.compose.scope import NAME_KEY, is_external
-from swarmpy.compose.variables import environment_of, names_referred_to
+from swarmpy.compose.variables import names_referred_to
 from swarmpy.features.git.plan import variables
 from swarmpy.features.git.port import LoadOptions
 

@@ -14,13 +14,14 @@ from swarmpy import compose
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.compose import build as sections
 from swarmpy.compose import image_names
-from swarmpy.compose.context import EnvSyntax, display_name
-from swarmpy.compose.errors import NoComposeFile, quote
+from swarmpy.compose.context import display_name
+from swarmpy.compose.errors import NoComposeFile, message, quote
 from swarmpy.compose.problems import Problems
 from swarmpy.compose.readers import Section as Definition
+from swarmpy.compose.reading import Reading
 from swarmpy.compose.scope import IMAGE_LABEL, NAME_KEY, Scope, is_external
 from swarmpy.compose.single_run import Run
-from swarmpy.compose.variables import environment_of, lost_variables
+from swarmpy.compose.variables import lost_variables
 from swarmpy.features.git.adapter import build_arguments, lfs, placeholders, sources, starter
 from swarmpy.features.git.adapter.env_files import StoredEnvFiles
 from swarmpy.features.git.adapter.jail import MAX_DATA_BYTES
@@ -150,16 +151,21 @@ def _load_files(options: LoadOptions, env_files: StoredEnvFiles, problems: Probl
             name=options.stack,
             commit=options.commit,
             overlay=env_files,
-            env_syntax=EnvSyntax(
-                is_compose=options.compose_env_files or options.has_compose_reading,
-                running=lambda: map(environment_of, options.deployed.values()),
-                merges_as_compose=options.has_compose_reading,
+            reading=Reading(
+                env_files=options.compose_env_files or options.has_compose_reading,
+                variables=options.has_compose_reading,
+                keeps=options.keeps,
+                deployed=options.deployed,
             ),
+            reads_override=options.reads_override,
             problems=problems,
             run=Run(options.run, options.no_deps) if options.run else None,
         )
     finally:
         env_files.report_missing(problems)  # a missing file may be the cause of another error
+    if project.skipped_override:
+        text = "this file is skipped, as it may be meant for development"
+        project.warnings.insert(0, message(f"{project.skipped_override[1]}:1", text))
     env_files.report_withheld(project)
     env_files.supply_files(project)
     for address, key in options.routed.items():

@@ -3,8 +3,8 @@
 import re
 from pathlib import Path
 
+from swarmpy.compose.discovery import DEFAULT_FILES, OVERRIDE_FILES
 from swarmpy.compose.errors import message
-from swarmpy.compose.loader import DEFAULT_FILES
 from swarmpy.features.git.port import LoadOptions
 from swarmpy.features.images.plan.instructions import MAX_LENGTH
 from swarmpy.model.labels.routes import likely_port
@@ -40,7 +40,8 @@ def unread_files(options: LoadOptions) -> tuple[str, ...]:
 
 def _other_files() -> str:
     found = (str(path) for folder in ("", "*/") for path in sorted(Path().glob(f"{folder}*compose*.y*ml")))
-    return message("", ", ".join([name for name in found if name not in DEFAULT_FILES][:MAX_LISTED]))
+    others = [name for name in found if name not in (*DEFAULT_FILES, *OVERRIDE_FILES)]
+    return message("", ", ".join(others[:MAX_LISTED]))
 
 
 def _compose_file(dockerfile: bytes, options: LoadOptions) -> list[str]:

@@ -23,6 +23,7 @@ from swarmpy.features.git.plan import status, tags, variables, webhooks
 from swarmpy.features.git.plan.previews import LIFETIME, matching
 from swarmpy.features.git.plan.remotes import Listing, parse_url
 from swarmpy.features.git.port import GitPorts
+from swarmpy.features.stacks.plan import reading
 from swarmpy.features.stacks.plan.settings import deployment, stored
 from swarmpy.model.commands import FollowStack, RecordComposeReading, RequestPoll, UnfollowStack
 from swarmpy.model.kinds import SERVICE
@@ -146,7 +147,8 @@ class FollowsApi:
                 commit = reply.get("kept_commit") or tags.newest_commit(old, accepted, listing)
                 await self._try_settings(state, old, repository, accepted, commit, given)
                 if changes.read_as_compose:
-                    await self._context.submit(RecordComposeReading(stack=name))
+                    reading.check_gate(state)  # the leader may be of the previous release
+                    await self._context.submit(RecordComposeReading(stack=name, is_complete=True))
             if accepted or repository.private_key:
                 command = FollowStack(stack=name, repository=repository, settings=accepted, redeploy=deploys)
                 if changes.add_routes or changes.remove_routes:

@@ -28,7 +28,7 @@ _FOLLOW_FLAGS = (
     Flag(
         "previews", STRING, 'Deploy each branch that matches this pattern as a stack of its own; "" for none'
     ),
-    Flag("read-as-compose", BOOL, "From now on, read env files and overrides as Compose does"),
+    Flag("read-as-compose", BOOL, "From now on, read all of the files as Compose does"),
     Flag("registry-auth", LIST, "Store this machine's login for a registry, such as ghcr.io or docker.io"),
     Flag("route", LIST, "Store a route as SERVICE=ROUTE; it overrides the service's own, and needs no grant"),
     Flag("route-rm", LIST, "Remove the stored route with this HOST[/PATH]"),

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from swarmpy.features.git.plan import manual, paths, replacements
-from swarmpy.features.stacks.plan import access, temporary
+from swarmpy.features.stacks.plan import access, port_ranges, temporary
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import File, FileKind, render_step
 from swarmpy.features.stacks.plan.obstacles import Obstacles
@@ -164,7 +164,7 @@ def checked_stack(
         user=user,
     )
     obstacles = obstacles or Obstacles(name, request.locations)
-    stack = paths.resolve(state, stack, obstacles)
+    stack = port_ranges.with_free_ports(state, paths.resolve(state, stack, obstacles))
     if build and build.run:
         obstacles.check()
         stack = temporary.narrowed(state, stack, f"{name}_{build.run}", request.needed)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from swarmpy.features.memory.plan import growth
 from swarmpy.features.memory.plan.growth import OTHER, Sample
 from swarmpy.features.memory.plan.pressure import MIB, Danger
+from swarmpy.model.labels.engine_options import SOFT_MEMORY_LIMIT, options_of
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import template_view
 
@@ -40,10 +41,11 @@ def candidates(tasks: Sequence[AssignedTask], volumes: Mapping[str, Sequence[str
     for task in tasks:
         template = template_view(task.template)
         writes_alone = any(writers[name] == 1 for name in written[task.id])
+        soft_limit = options_of(template.container.labels).get(SOFT_MEMORY_LIMIT, 0)
         candidate = Candidate(
             task.id,
             task.service_id,
-            reservation=template.resources.reservations.memory_bytes,
+            reservation=max(template.resources.reservations.memory_bytes, int(soft_limit)),
             oom_score_adj=template.container.oom_score_adj,
             is_only_writer=writes_alone or bool(task.exclusive_volumes),
         )

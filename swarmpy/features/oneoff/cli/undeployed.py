@@ -46,6 +46,7 @@ def _flags(parsed: ParsedArgs, stack: str) -> ParsedArgs:
     """Return the command line of `stack deploy` that reads the same files."""
     flags = ParsedArgs(parsed.path, parsed.host)
     flags.args = [stack]
+    flags.global_words, flags.words = parsed.global_words, parsed.words
     flags.values = {
         "compose-file": parsed.get_list("compose-file"),
         "env-file": parsed.get_list("compose-env-file"),

@@ -20,13 +20,13 @@ from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.api import nodes
 from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_as_release
 from swarmpy.features.stacks.plan import deploy as stacks
-from swarmpy.features.stacks.plan import kept_images, ports, temporary
+from swarmpy.features.stacks.plan import kept_images, port_ranges, ports, reading, temporary
 from swarmpy.features.stacks.plan.deploy.model import render_step
 from swarmpy.features.stacks.plan.settings import defaults, deployment, stored
 from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files, with_layer_databases
 from swarmpy.model.bundles import is_plain_path
 from swarmpy.model.commands import CreateNetwork, RecordComposeReading
-from swarmpy.model.objects import Release
+from swarmpy.model.objects import OverrideChoice, Release
 from swarmpy.model.specs import (
     NetworkSpec,
     ServiceSpec,
@@ -79,7 +79,9 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     builds: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_BUILDS)] = ()
     """The names of the images that the client has yet to build and push."""
     read_as_compose: bool = False
-    """Whether the client has read the files as Compose does, which later deployments must then do too."""
+    reading_is_complete: bool = False
+    """Whether the client has read the variables, and all else, as Compose does. Later ones then must too."""
+    override: OverrideChoice | None = None
     add_routes: tuple[str, ...] = ()
     remove_routes: tuple[str, ...] = ()
     """The values of `--route` and `--route-rm`."""
@@ -153,6 +155,10 @@ class StacksApi:
                 settings = deployment.with_flags(
                     state, stack.name, params.add_routes, params.remove_routes, is_admin=user is None
                 )
+                settings = deployment.with_override(state, settings, params.override)
+                if params.reading_is_complete:
+                    reading.check_gate(state)
+            stack = port_ranges.with_free_ports(state, stack)
             stack = kept_images.applied(state, stack)
             stack = ports.without_private(state, deployment.apply(state, stack, settings, "deploy"))
             deployment.check_routes(state, stack, params.remove_routes)
@@ -201,8 +207,11 @@ class StacksApi:
     async def _record_reading(self, name: str, params: _DeployBody) -> None:
         if not params.read_as_compose:
             return
-        if name not in (await self._context.control().read_state()).compose_readings:
-            await self._context.submit(RecordComposeReading(stack=name))
+        stored_reading = (await self._context.control().read_state()).compose_readings.get(name)
+        if stored_reading is None or (params.reading_is_complete and not stored_reading.is_complete):
+            await self._context.submit(
+                RecordComposeReading(stack=name, is_complete=params.reading_is_complete)
+            )
 
     async def _apply(
         self,

@@ -21,6 +21,7 @@ from swarmpy.features.stacks.plan import reading
 from swarmpy.features.stacks.plan.deploy import Difference, StackError, Step
 from swarmpy.features.stacks.plan.deploy.diff import differences
 from swarmpy.features.stacks.plan.releases import progress, rollback, route_verdict
+from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.features.stacks.streams import read_logs
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.objects import Release, ReleaseSpec
@@ -100,9 +101,12 @@ class ReleasesApi:
         target = await self._default_target(state, stack) if releases else None
         reply = {"releases": listed, "rollback_target": target.number if target else None, "notice": ""}
         deployment = history.last_deployment(state, stack)
+        whole = await self._context.unfiltered_control().read_state()
         recorded = {
             "variables": history.variables_in_use(state, stack),
-            "reading": reading.of_stack(await self._context.unfiltered_control().read_state(), stack),
+            "reading": reading.of_stack(whole, stack),
+            "keeps": reading.keeps(whole, stack),
+            "override": msgspec.to_builtins(stored.of(state, stack).override),
             "warnings": deployment.warnings if deployment else (),
         }
         return render.json_response(reply | recorded)

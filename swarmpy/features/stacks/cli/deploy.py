@@ -68,9 +68,15 @@ def _all_problems() -> Iterator[Problems]:
 
 
 def config(parsed: ParsedArgs) -> int:
-    """Print the merged files. Needs no daemon."""
+    """Print the merged files. Unless a stack is named, that needs no daemon."""
     with _all_problems() as problems:
-        project = loading.Files(parsed).load(problems)
+        if parsed.args:
+            name = validate_stack_name(parsed.args[0])
+            client = Client(parsed.host)
+            history = releases.read_history(client, name)
+            project = loading.Files(parsed, name).load_for_stack(problems, client, history)
+        else:
+            project = loading.Files(parsed).load(problems)
     for warning in project.warnings:
         warn(f"Warning: {warning}")
     sys.stdout.buffer.write(project.dump().encode())  # YAML is UTF-8 in every locale
@@ -188,9 +194,8 @@ def _load(
         for warning in stack.warnings:
             warn(f"Warning: {warning}")
         raise
-    reading = "compose" if parsed.get_bool("read-as-compose") else record.get("reading", "")
     with _all_problems() as problems:
-        project = files.load(problems, files.syntax_for(client, reading))
+        project = files.load_for_stack(problems, client, record)
         if is_deployer := deployer.builds_as_deployer(client, project):
             builds = parsed.get_bool("build") or bool(parsed.get_str("run"))
             deployer.name_images(client, project, name, builds=builds)
@@ -222,6 +227,7 @@ def _submit(
     reused = {} if parsed.get_bool("build") else _reuse_builds(own, project, name, stack, resolve)
     unchecked = _pin_unbuilt(own, stack.services, resolve, built, reused)
     request = _request(project, name, stack, auth, parsed) | {"Warnings": sorted(log.keys)}
+    request["Override"] = loading.override_choice(parsed, record)
     unchecked = _followed_tags(client, name, request, unchecked)
     if unchecked and parsed.get_bool("plan"):
         warn(f"Warning: {_describe_unchecked(unchecked)}")
@@ -377,7 +383,8 @@ def _request(
         "Recreate": parsed.get_bool("recreate"),
         "Atomic": parsed.get_bool("atomic"),
         "Message": parsed.get_str("message"),
-        "ReadAsCompose": project.is_read_as_compose,
+        "ReadAsCompose": project.reading.variables,
+        "ReadingIsComplete": project.reading.is_complete,
         **_origin(project, parsed),
     }
 

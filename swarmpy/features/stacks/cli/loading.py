@@ -1,20 +1,28 @@
-"""Loads the Compose files of a command, with the reading that the stack has: Compose's or Docker's."""
+"""Loads the Compose files of a command, with the stack's reading and its choice about the override file."""
 
 import os
+import shlex
 from contextlib import suppress
-from functools import cache
+from typing import Any
 
 from swarmpy import compose
 from swarmpy.cli.commands.volumes.handlers import VOLUMES
-from swarmpy.cli.parser.definitions import ParsedArgs
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
-from swarmpy.compose.context import EnvSyntax
+from swarmpy.compose import discovery
+from swarmpy.compose.errors import UnchosenOverride, message
 from swarmpy.compose.problems import Problems
+from swarmpy.compose.reading import Reading
 from swarmpy.compose.scope import Scope
 from swarmpy.compose.single_run import Run
-from swarmpy.compose.variables import environment_of
 from swarmpy.features.stacks.cli import git
 from swarmpy.features.stacks.cli.handlers import list_stack_objects
+from swarmpy.model.labels import TEMPORARY_LABEL
+from swarmpy.model.labels.compose import is_from_compose
+from swarmpy.model.text import without_passwords
+
+History = dict[str, Any]
+"""The reply of `GET /releases`."""
 
 
 class Files:
@@ -28,8 +36,26 @@ class Files:
         self._commit = git.head(os.path.dirname(os.path.abspath(self._paths[0])) if self._paths else ".")
         self._contents: dict[str, bytes] = {}
 
-    def load(self, problems: Problems, env_syntax: EnvSyntax | None = None) -> compose.Project:
-        """Load the project, by default with Docker's reading. Raises ComposeError."""
+    def load(self, problems: Problems) -> compose.Project:
+        """Load the project as for a new stack, but without its override file. Raises ComposeError."""
+        return _with_advice(self._load(problems, Reading(), reads_override=False))
+
+    def load_for_stack(self, problems: Problems, client: Client, history: History) -> compose.Project:
+        """Load the project as the stack reads it. Raises ComposeError or CommandError."""
+        specs = (item["Spec"] for item in list_stack_objects(client, self._name, "/services"))
+        deployed = {spec["Name"]: spec for spec in specs if TEMPORARY_LABEL not in spec["Labels"]}
+        choice = history.get("override")
+        reads_override = None
+        if choice or _has_been_deployed(deployed, history):
+            reads_override = bool(choice and choice["is_read"])
+        reading = self._reading(client, history, deployed)
+        try:
+            project = self._load(problems, reading, reads_override=reads_override)
+        except UnchosenOverride as error:
+            raise CommandError(self._ask(error)) from None
+        return project if choice else _with_advice(project)
+
+    def _load(self, problems: Problems, reading: Reading, *, reads_override: bool | None) -> compose.Project:
         return compose.load(
             self._paths,
             environ=os.environ,
@@ -39,33 +65,77 @@ class Files:
             name=self._name,
             problems=problems,
             commit=self._commit,
-            env_syntax=env_syntax,
+            reading=reading,
+            reads_override=reads_override,
             contents=self._contents,
             run=self._run,
         )
 
-    def syntax_for(self, client: Client, reading: str) -> EnvSyntax:
-        """Return how to load the files, given the `reading` in the stack's history."""
-        if reading == "compose" or (reading == "new" and not self._has_volume(client)):
-            return EnvSyntax(is_compose=True, merges_as_compose=True)
-
-        @cache
-        def running() -> list[dict[str, str]]:
-            return [
-                environment_of(one["Spec"]) for one in list_stack_objects(client, self._name, "/services")
-            ]
-
-        return EnvSyntax(running=running)
+    def _reading(self, client: Client, history: History, deployed: dict[str, Any]) -> Reading:
+        if self._parsed.get_bool("read-as-compose"):
+            return Reading(deployed=deployed)
+        stored = history.get("reading")
+        keeps = history.get("keeps", "everything")
+        if stored == "new" and not self._has_volume(client):
+            return Reading(keeps="nothing" if keeps == "deployed" else keeps)
+        return Reading(stored == "compose", stored == "compose", keeps, deployed)
 
     def _has_volume(self, client: Client) -> bool:
         """Return whether a node has one of the files' volumes, which the cluster may never have used."""
         names = set()
-        with suppress(compose.ComposeError):  # the next load reports it
-            model = self.load(Problems()).model
-            scope = Scope(model, self._name)
-            names = {scope.name(key, definition) for key, definition in model.get("volumes", {}).items()}
+        for reading in (Reading(), Reading(env_files=False, variables=False, keeps="everything")):
+            with suppress(compose.ComposeError):  # the next load reports it
+                model = self._load(Problems(), reading, reads_override=False).model
+                scope = Scope(model, self._name)
+                names |= {scope.name(key, definition) for key, definition in model.get("volumes", {}).items()}
         if not names:
             return False
         listing = client.get(VOLUMES)
         holders = (listing, *listing["unreachable"])
         return any(volume["name"] in names for holder in holders for volume in holder["volumes"])
+
+    def _ask(self, error: UnchosenOverride) -> str:
+        return "\n".join(
+            [
+                f"{error}. Choose for stack {self._name}; a deployment remembers the choice.",
+                f"With it:    {self._command(error.base, error.override)}",
+                f"Without it: {self._command(error.base)}",
+                "Nothing was changed.",
+            ]
+        )
+
+    def _command(self, *paths: str) -> str:
+        """Return the command line that was typed, with these files."""
+        parsed = self._parsed
+        program, *command = parsed.path.split()
+        files = [word for path in paths for word in ("-c", path)]
+        words = [program, *parsed.global_words, *command, *files, *map(without_passwords, parsed.words)]
+        return message("", shlex.join(words))
+
+
+def _has_been_deployed(specs: dict[str, Any], history: History) -> bool:
+    """Return whether the stack has other services than those that `swarmpy run` has started for a command."""
+    if history.get("variables") is not None:
+        return bool(specs)
+    return not all(is_from_compose(spec["Labels"]) for spec in specs.values())
+
+
+def _with_advice(project: compose.Project) -> compose.Project:
+    if project.skipped_override:
+        base, override = project.skipped_override
+        text = f"this file is not read; choose with -c {base} -c {override}, or with -c {base} alone"
+        project.warnings.insert(0, message(f"{override}:1", text))
+    return project
+
+
+def override_choice(parsed: ParsedArgs, history: History) -> dict[str, Any] | None:
+    """Return what the files of `-c` say about the default file's override file, if anything."""
+    paths = [os.path.abspath(path) for path in parsed.get_list("compose-file")]
+    if not paths or os.path.basename(paths[0]) not in discovery.DEFAULT_FILES:
+        return None
+    directory, base = os.path.split(paths[0])
+    for name in discovery.OVERRIDE_FILES:
+        if os.path.join(directory, name) in paths:
+            return {"base": base, "override": name, "is_read": True}
+    skipped = discovery.override_in(directory) or (history.get("override") or {}).get("override")
+    return {"base": base, "override": skipped, "is_read": False} if skipped else None

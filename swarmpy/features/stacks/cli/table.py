@@ -52,7 +52,7 @@ _DEPLOY_FLAGS = (
         'Query the registry to resolve image digest and supported platforms ("always", "changed", "never")',
         default="always",
     ),
-    Flag("read-as-compose", BOOL, "From now on, read env files and overrides as Compose does"),
+    Flag("read-as-compose", BOOL, "From now on, read all of the files as Compose does"),
     _REVEAL,
     Flag("route", LIST, "Store a route as SERVICE=ROUTE; it replaces the service's own in every release"),
     Flag("route-rm", LIST, "Remove the route with this HOST[/PATH], and its settings"),
@@ -74,8 +74,11 @@ GROUP = CommandGroup(
         _control("abort", "Remove the canaries of a stack, and keep the stable versions", DETACH),
         Command(
             "config",
-            "Print the Compose files merged and interpolated",
+            "Print the Compose files merged and interpolated, as this stack or a new one reads them",
             "swarmpy.features.stacks.cli.deploy:config",
+            args="[STACK]",
+            count=(0, 1),
+            completes="stack",
             flags=(*_FILE_FLAGS, _SKIP_INTERPOLATION),
         ),
         Command(

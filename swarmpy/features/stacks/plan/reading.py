@@ -1,15 +1,18 @@
-"""Whether a stack's env files and overrides are read as by Compose, or as by `docker stack deploy`.
+"""Whether a stack's files are read as by Compose, or partly as by `docker stack deploy`.
 
-A stack that begins without data gets Compose's reading, which is recorded. Any other has Docker's until an
-operator ends that, because its data may depend on a value, as on a database's password.
+A stack that begins without data gets Compose's reading, which is recorded. Any other keeps Docker's until an
+operator ends that, because its data may depend on a value, as on a database's password or a volume's name.
+In such a stack, `swarmpy.compose.reading` finds the services that have no need of it.
 """
 
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.labels.compose import Keeps
 from swarmpy.model.objects import ComposeReading
 from swarmpy.model.specs import service_view
+from swarmpy.plan import levels
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.state.changes import Change, Delete, Put
@@ -26,19 +29,40 @@ def _is_new(state: ClusterState, stack: str) -> bool:
 
 
 def of_stack(state: ClusterState, stack: str) -> str:
-    """Return "compose" or "docker", or "new" if only the volumes in the stack's file could still decide."""
+    """Return the reading of the stack's variables: "compose" or "docker", or "new" if only the volumes in
+    its file could still decide.
+    """
     if stack in state.compose_readings:
         return "compose"
     return "new" if _is_new(state, stack) else "docker"
 
 
+def keeps(state: ClusterState, stack: str) -> Keeps:
+    """Return what else has Docker's reading. The previous release could not record that anything has not."""
+    if not levels.gate_is_open(state):
+        return "everything"
+    record = state.compose_readings.get(stack)
+    return "nothing" if record and record.is_complete else "deployed"
+
+
+def check_gate(state: ClusterState) -> None:
+    """Raise FailedPrecondition if a complete reading cannot be recorded yet."""
+    levels.require_gate(state, "stacks with --read-as-compose")
+
+
 def for_first_commit(state: ClusterState, stack: str) -> list[Change]:
     """Return the change that gives a new followed stack Compose's reading, if any."""
-    return [Put(ComposeReading(id=stack), "new stack")] if of_stack(state, stack) == "new" else []
+    if of_stack(state, stack) != "new":
+        return []
+    return [Put(ComposeReading(id=stack, is_complete=levels.gate_is_open(state)), "new stack")]
 
 
-def _record(_now: int, _state: ClusterState, command: c.RecordComposeReading) -> Admitted:
-    return [Put(ComposeReading(id=command.stack), "read as in Compose")], c.Result(id=command.stack)
+def _record(_now: int, state: ClusterState, command: c.RecordComposeReading) -> Admitted:
+    if command.is_complete:
+        check_gate(state)
+    is_complete = command.is_complete or keeps(state, command.stack) == "nothing"
+    record = ComposeReading(id=command.stack, is_complete=is_complete)
+    return [Put(record, "read as in Compose")], c.Result(id=command.stack)
 
 
 def end_for_other_clients(

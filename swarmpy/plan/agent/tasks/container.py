@@ -123,6 +123,8 @@ def create_body(
         "ExposedPorts": {key: {} for key in ports},
     }
     body.update({key: value for key, value in optional.items() if value})
+    if spec.command == ("",) and not spec.args:  # the Engine would drop the image's command too
+        body["Entrypoint"] = []
     _set_engine_options(body, spec)
     return body, connections
 
@@ -131,7 +133,7 @@ def _set_engine_options(body: dict[str, Any], spec: ContainerSpec) -> None:
     for option, text in options_of(spec.labels).items():
         section, _, field = option.field.rpartition(".")
         target = body[section] if section else body
-        target[field] = int(text) if field == "CpuShares" else text
+        target[field] = int(text) if field in ("CpuShares", "MemoryReservation") else text
     if "UTSMode" in body["HostConfig"]:  # the Engine refuses a name of the container's own
         body.pop("Hostname", None)
 

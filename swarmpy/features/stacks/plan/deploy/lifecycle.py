@@ -26,6 +26,8 @@ def add_labels(draft: Draft, spec: dict[str, Any]) -> None:
         labels[compose.LABEL] = "true"
         if keys.restart_in_place and not view.is_job:
             labels[compose.IN_PLACE_LABEL] = "true"
+        if not keys.read_as_compose:
+            labels[compose.DOCKER_READING_LABEL] = "true"
     spec["Labels"] = labels | (spec.get("Labels") or {})
 
 

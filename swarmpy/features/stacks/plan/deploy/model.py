@@ -11,7 +11,7 @@ from swarmpy.model import platforms
 from swarmpy.model.bundles import Entry
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels.dependencies import MAX_DEPENDENCIES
-from swarmpy.model.limits import MAX_ALIASES
+from swarmpy.model.limits import MAX_ALIASES, MAX_PORTS
 from swarmpy.model.objects import StackSettings, User
 from swarmpy.model.specs.base import UInt32
 from swarmpy.model.streams.bind_sources import Source
@@ -52,6 +52,18 @@ class Alias(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     network: str
 
 
+class PortRange(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """The published ports among which any free one may lead to `target`."""
+
+    target: int
+    first: Annotated[int, msgspec.Meta(ge=0, le=65535)]
+    last: Annotated[int, msgspec.Meta(ge=0, le=65535)]
+
+    def __post_init__(self) -> None:
+        if self.last - self.first >= MAX_PORTS:
+            raise ValueError(f"a range has at most {MAX_PORTS} ports")
+
+
 class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """What a file asks for beside a service's spec. It applies where it can; see optional.py."""
 
@@ -60,6 +72,9 @@ class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     platform: str = ""
     route_port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
     """The port of the routes that name none."""
+    port_ranges: Annotated[tuple[PortRange, ...], msgspec.Meta(max_length=MAX_PORTS)] = ()
+    read_as_compose: bool = False
+    """Whether no value of the spec depends on how `docker stack deploy` reads a file."""
     volumes_from: tuple[str, ...] = ()
     """Services, each as NAME[:ro]."""
     inherited_mounts: tuple[str, ...] = ()

@@ -1,6 +1,7 @@
 """Applies a stack's settings to a deployment or a rollback, and adds what they do to its output."""
 
 import dataclasses
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
@@ -9,8 +10,9 @@ from swarmpy.features.stacks.plan.deploy.model import Remarks, Stack, StackError
 from swarmpy.features.stacks.plan.settings import report, stored
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import routes
-from swarmpy.model.objects import StackSettings
+from swarmpy.model.objects import OverrideChoice, StackSettings
 from swarmpy.model.specs import ServiceSpec, service_view
+from swarmpy.plan import levels
 from swarmpy.plan.lookup.routes import taken
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.releases import route_protection
@@ -18,6 +20,8 @@ from swarmpy.plan.settings import changes, specs
 from swarmpy.plan.settings.routes import NO_SETTING, Merge, by_address, options
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.stacks.plan.copies import adapt, hosts
+
+_FILE_NAME = re.compile(r"(docker-)?compose(\.override)?\.ya?ml")
 
 
 def listed(state: ClusterState, stack: str) -> list[report.Item]:
@@ -61,6 +65,17 @@ def with_flags(
             if address not in known:
                 settings = _taking_over(state, settings, address)
     return settings
+
+
+def with_override(
+    state: ClusterState, settings: StackSettings, choice: OverrideChoice | None
+) -> StackSettings:
+    """Return the settings after a deployment that has made this choice, if any. Raises InvalidArgument."""
+    if choice is None or not levels.gate_is_open(state):
+        return settings
+    if not all(map(_FILE_NAME.fullmatch, (choice.base, choice.override))):
+        raise InvalidArgument("invalid Override: use the names of Compose's default files")
+    return replace(settings, override=choice)
 
 
 def _check_certificates(settings: StackSettings, hosts: set[str]) -> None:

@@ -23,7 +23,10 @@ _VARIABLE = "TaskTemplate.ContainerSpec.Env["
 
 
 class Item(NamedTuple):
-    """One setting. `kind` is route, a route's option, stopped, scaled, suspended, default or reading."""
+    """One setting.
+
+    `kind` is route, a route's option, stopped, scaled, suspended, default, reading or override.
+    """
 
     service: str
     """The name of the service, or "" for the whole stack and for a route that no service has now."""

@@ -1,0 +1,126 @@
+"""Settles the values of a merged service that Compose and Docker read differently.
+
+Each gets Compose's reading, unless the deployed service has exactly what Docker's makes of it.
+"""
+
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from swarmpy.compose.command_lines import CommandLine
+from swarmpy.compose.context import Context
+from swarmpy.compose.equivalents import dig
+from swarmpy.compose.errors import ComposeError
+from swarmpy.compose.readers import Section
+from swarmpy.compose.reading import Evidence, Json, container_of
+from swarmpy.compose.scope import NAME_KEY
+from swarmpy.compose.shortforms import published_range
+from swarmpy.model.labels import lifecycle_hooks
+
+Decide = Callable[[str, Evidence | None], bool]
+"""Given a key of the service, returns whether its value keeps Docker's reading."""
+_COMMANDS = {"command": "Args", "entrypoint": "Command"}
+_HOOKS = {"post_start": lifecycle_hooks.POST_START, "pre_stop": lifecycle_hooks.PRE_STOP}
+
+
+def settle(key: str, service: Section, context: Context) -> None:
+    """Change the keys of `service` so that they mean to Compose what the service is to get."""
+
+    def keeps(field: str, evidence: Evidence | None) -> bool:
+        name = context.service_name(key, service.get(NAME_KEY))
+        return context.keeps(name, service.at(field), f"services.{key}.{field}", evidence)
+
+    _settle_commands(service, keeps, context)
+    _settle_hooks(service, keeps, context)
+    _settle_ports(service, keeps)
+    _settle_memory(service, keeps)
+    _settle_env_files(service, keeps)
+
+
+def _words(
+    line: CommandLine,
+    deployed: Callable[[Json], Iterator[list[str]]],
+    keeps: Callable[[Evidence], bool],
+    context: Context,
+) -> list[str]:
+    """Return the words that the service gets. `deployed` yields those that a spec has in that place."""
+    as_docker = line.as_docker()
+    differs = bool(line.problem) or as_docker != line
+    if as_docker is not None and differs and keeps(lambda spec: as_docker in deployed(spec)):
+        return as_docker
+    if line.problem:
+        context.problems.add(ComposeError(line.where, f"{line.path}: {line.problem}"))
+        return [line.text]
+    return list(line)
+
+
+def _command_of(field: str, spec: Json) -> Iterator[list[str]]:
+    yield container_of(spec).get(field) or []
+
+
+def _hooks_of(label: str, spec: Json) -> Iterator[list[str]]:
+    for hook in lifecycle_hooks.hooks_of(container_of(spec).get("Labels") or {}, label):
+        yield list(hook.command)
+
+
+def _settle_commands(service: Section, keeps: Decide, context: Context) -> None:
+    for key, field in _COMMANDS.items():
+        if isinstance(service.get(key), CommandLine):
+            service[key] = _words(service[key], partial(_command_of, field), partial(keeps, key), context)
+    if service.get("entrypoint") == [] and keeps("entrypoint", _has_images_entrypoint):
+        del service["entrypoint"]
+
+
+def _has_images_entrypoint(spec: Json) -> bool:
+    return not container_of(spec).get("Command")
+
+
+def _settle_hooks(service: Section, keeps: Decide, context: Context) -> None:
+    for key, label in _HOOKS.items():
+        if key not in service:
+            continue
+        service[key] = [hook.clone() for hook in service[key]]
+        for hook in service[key]:
+            if isinstance(hook["command"], CommandLine):
+                deployed = partial(_hooks_of, label)
+                hook["command"] = _words(hook["command"], deployed, partial(keeps, key), context)
+
+
+def _settle_ports(service: Section, keeps: Decide) -> None:
+    """Docker publishes every port of a range that leads to one target."""
+
+    def has_all(numbers: range, spec: Json) -> bool:
+        return {*numbers} <= {port.get("PublishedPort") for port in dig(spec, "EndpointSpec.Ports") or ()}
+
+    ports: list[Section | str] = []
+    for port in service.get("ports", ()):
+        numbers = published_range(port)
+        if numbers and keeps("ports", partial(has_all, numbers)):
+            ports += (Section(port.where, **{**port, "published": number}) for number in numbers)
+        else:
+            ports.append(port)
+    if ports:
+        service["ports"] = ports
+
+
+def _settle_memory(service: Section, keeps: Decide) -> None:
+    """In Docker's reading, the scheduler reserves what is a soft limit to Compose."""
+    amount = service.get("mem_reservation")
+
+    def is_reserved(spec: Json) -> bool:
+        return bool(dig(spec, "TaskTemplate.Resources.Reservations.MemoryBytes") == amount)
+
+    if not amount or not keeps("mem_reservation", is_reserved):
+        return
+    section = service
+    for key in ("deploy", "resources", "reservations"):
+        section[key] = section.get(key, Section(service.at("mem_reservation"))).clone()
+        section = section[key]
+    section.setdefault("memory", service.pop("mem_reservation"))
+
+
+def _settle_env_files(service: Section, keeps: Decide) -> None:
+    """Compose reads a file that is named twice only in its first place."""
+    entries = service.get("env_file", ())
+    distinct = {entry.get("path", id(entry)): entry for entry in entries}
+    if len(distinct) < len(entries) and not keeps("env_file", None):
+        service["env_file"] = list(distinct.values())

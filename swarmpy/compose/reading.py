@@ -1,0 +1,59 @@
+"""Which parts of a project keep the reading of `docker stack deploy`, because something runs with it.
+
+All else is read as by `docker compose`. `features/stacks/plan/reading.py` decides what a stack may keep.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from swarmpy.model.labels.compose import Keeps, may_have_docker_reading
+
+Json = Mapping[str, Any]
+Evidence = Callable[[Json], bool]
+"""Returns whether a deployed service's spec has the result of Docker's reading."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """How a stack's files are read. The defaults are those of a new stack."""
+
+    env_files: bool = True
+    """Whether a short `env_file` has Compose's syntax, instead of Docker's literal values."""
+    variables: bool = True
+    """Whether an empty variable overrides and stays empty, and `environment` wins over any `env_file`."""
+    keeps: Keeps = "nothing"
+    deployed: Mapping[str, Json] = field(default_factory=dict, repr=False)
+    """The specs of the stack's services, by name."""
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether what services share is read as by Compose: definitions, and the variables `COMPOSE_*`."""
+        return self.keeps == "nothing"
+
+    def is_kept(self, service: str, evidence: Evidence | None = None) -> bool:
+        """Return whether a value that the two readings differ on has Docker's in the service of this name."""
+        if self.keeps != "deployed":
+            return self.keeps == "everything"
+        spec = self.deployed.get(service)
+        if spec is None or not may_have_docker_reading(spec.get("Labels") or {}):
+            return False
+        return evidence is None or evidence(spec)
+
+
+def container_of(spec: Json) -> Json:
+    """Return the `ContainerSpec` of a service's spec."""
+    return (spec.get("TaskTemplate") or {}).get("ContainerSpec") or {}
+
+
+def environment_of(spec: Json) -> dict[str, str]:
+    """Return the variables of a service's spec."""
+    return dict(entry.partition("=")[::2] for entry in container_of(spec).get("Env") or ())
+
+
+def kept_warning(subject: str) -> str:
+    """Return the warning, without its location, about a value that keeps Docker's reading."""
+    return (
+        f"{subject} is still read as by `docker stack deploy`, which differs from Compose; "
+        "--read-as-compose ends that, and `stack deploy --plan` with it shows the effect"
+    )
