@@ -21,6 +21,7 @@ services:
   seed:
     image: app:1
     profiles: [tools]
+    depends_on: [web]
     configs: [site]
     networks: [default, tools]
     environment: {PASSWORD: "${SEED_PASSWORD}"}
