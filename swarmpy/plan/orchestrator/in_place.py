@@ -37,6 +37,11 @@ def inherit(state: ClusterState, service: Service, old: Task | None) -> InPlace 
     return InPlace(predecessors=holders, exits=exits) if holders and exits < MAX_EXITS else None
 
 
+def is_given_up(state: ClusterState, service: Service, task: Task) -> bool:
+    """Return whether the end of this task leaves its container counted as one that cannot start."""
+    return task.status.reuse is not None and _count_exits(state, service, task) >= MAX_EXITS
+
+
 def _possible_holders(state: ClusterState, old: Task) -> tuple[str, ...]:
     """Return the last task that has reported a container, and before it the later ones that still may."""
     found = []

@@ -14,12 +14,14 @@ from swarmpy.model.specs import SECOND
 from swarmpy.model.status_text import lacks_bind_source
 from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan.allocator.attachments import summarize_networks
-from swarmpy.plan.nodes.status import is_usable
+from swarmpy.plan.nodes.liveness import RESTART_GRACE
+from swarmpy.plan.nodes.status import is_active, is_usable
 from swarmpy.plan.orchestrator import in_place
 from swarmpy.plan.scheduler.filters import (
     NodeInfo,
     Requirements,
     first_failing_filter,
+    passes_static_filters,
     placement_requirements,
     rejection_reason,
 )
@@ -82,6 +84,7 @@ def plan_steps(now: int, state: ClusterState, node_set: NodeSet, limit: int) -> 
         destination.add_all(pending.by_fit_key[fit_key])
     preassigned.untried.add_all(pending.preassigned_on(node_set.infos[rank].node.id for rank in changed))
     pending.with_volumes.retry("node", (node_set.infos[rank].node.id for rank in changed))
+    pending.with_volumes.retry_due(now)
     yield from scheduler.process(pending.with_volumes.untried, scheduler.follow_volumes)
     yield from scheduler.process(preassigned.untried, scheduler.confirm_preassigned)
     yield from scheduler.process(groups.untried, scheduler.schedule_group)
@@ -95,7 +98,8 @@ def plan_steps(now: int, state: ClusterState, node_set: NodeSet, limit: int) -> 
     )
     yield from scheduler.process(preassigned.unexplained, scheduler.explain_preassigned)
     yield from scheduler.process(groups.unexplained, scheduler.explain_group)
-    return Plan(tuple(scheduler.changes), min(pending.explain_at.values(), default=None))
+    wake_times = (*pending.explain_at.values(), *pending.with_volumes.deadlines.values())
+    return Plan(tuple(scheduler.changes), min(wake_times, default=None))
 
 
 class SchedulingPass:
@@ -146,8 +150,15 @@ class SchedulingPass:
         decision = self._volumes.decide(task, required)
         pending.with_volumes.watch(task_id, self._volumes.dependencies(task, decision))
         cause = "which has its volumes"
-        if restart := self._node_with_container(task, decision):
-            decision = restart
+        pending.with_volumes.deadlines.pop(task_id, None)
+        home = self._node_with_container(task, decision)
+        if home is not None and (deadline := self._return_deadline(task, home)) > self.now:
+            pending.with_volumes.deadlines[task_id] = deadline
+            return self._hold(
+                task, f"waiting a moment for node {home.node.hostname}, which has its container"
+            )
+        if home is not None and self._fits(task, home):
+            decision = home
             cause = "which has its container"
         elif isinstance(decision, Choice):
             decision = self._choose(task, decision)
@@ -157,10 +168,7 @@ class SchedulingPass:
         else:
             pending.group_queues.requeue(group_key(task))
         if isinstance(decision, Wait):
-            self._waiting.add(task_id)
-            return (
-                [] if pending_reason(task) == decision.reason else [self._mark_pending(task, decision.reason)]
-            )
+            return self._hold(task, decision.reason)
         self._waiting.discard(task_id)
         if decision is None:
             return []
@@ -173,15 +181,35 @@ class SchedulingPass:
         self._volumes.record(placed.item)
         return [Put(placed.item, f"placed on node {decision.node.hostname}, {cause}")]
 
+    def _hold(self, task: Task, reason: str) -> list[Put]:
+        self._waiting.add(task.id)
+        return [] if pending_reason(task) == reason else [self._mark_pending(task, reason)]
+
     def _node_with_container(self, task: Task, decision: Decision) -> NodeInfo | None:
-        """Return the node on which the task can restart in place, if it fits and the volumes allow that."""
+        """Return the node on which the task could restart in place, if its volumes allow that."""
         node_id = in_place.preferred_node(self.state, task)
         is_allowed = decision is None or (isinstance(decision, Choice) and node_id in decision.allowed)
         if not is_allowed or node_id not in self._node_set.ranks:
             return None
+        return self._node_set.infos[self._node_set.ranks[node_id]]
+
+    def _fits(self, task: Task, info: NodeInfo) -> bool:
         group = group_key(task)
-        mask = 1 << self._node_set.ranks[node_id]
-        return next(self._ranked_nodes(group, self._pending_tasks.task_groups[group], mask), None)
+        fitting = self._ranked_nodes(group, self._pending_tasks.task_groups[group], 1 << info.rank)
+        return next(fitting, None) is not None
+
+    def _return_deadline(self, task: Task, home: NodeInfo) -> int:
+        """Return until when the task waits for the node with its container, or 0.
+
+        It waits only if all the nodes that could take it have been away too, as in a reboot of all machines.
+        The first one back would otherwise get every task.
+        """
+        if home.ready or not is_active(home.node):
+            return 0
+        required = self._pending_tasks.task_groups[group_key(task)].requirements
+        suitable = (one for one in self._node_set.infos if one.ready and passes_static_filters(required, one))
+        first_back = min((one.node.status.since for one in suitable), default=0)
+        return first_back + RESTART_GRACE if first_back > task.created_at else 0
 
     def _choose(self, task: Task, choice: Choice) -> NodeInfo | Wait | None:
         """Return the best node that the choice allows. Without one, the task's group finds none either."""

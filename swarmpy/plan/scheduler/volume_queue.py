@@ -44,6 +44,8 @@ class VolumeQueue:
         """IDs of the tasks to decide on."""
         self.waiting: set[str] = set()
         """IDs of the tasks that wait for a volume, which the rest of the scheduler skips."""
+        self.deadlines: dict[str, int] = {}
+        """By task ID, the end of a wait that ends by itself at a certain time."""
         self._dependencies: dict[str, set[Dependency]] = {}
         self._dependents: dict[Dependency, set[str]] = {}
 
@@ -57,6 +59,7 @@ class VolumeQueue:
         if self.tasks.pop(task_id, None) is not None:
             self.untried.discard(task_id)
             self.waiting.discard(task_id)
+            self.deadlines.pop(task_id, None)
             self.watch(task_id, set())
 
     def watch(self, task_id: str, dependencies: set[Dependency]) -> None:
@@ -77,6 +80,10 @@ class VolumeQueue:
         for key in keys:
             self.untried.add_all(self._dependents.get((kind, key), frozenset()))
             self.untried.add_all(self._dependents.get((kind, ANY), frozenset()))
+
+    def retry_due(self, now: int) -> None:
+        """Queue the tasks whose deadline has passed."""
+        self.untried.add_all({key for key, deadline in self.deadlines.items() if deadline <= now})
 
     def retry_all(self) -> None:
         """Queue all tasks."""

@@ -194,8 +194,8 @@ class VolumePlacement:
         is_shared = is_shared or bool(shared.followed_volumes(state, service, task))
         reads_all = is_shared or isinstance(decision, Choice) or survey.awaited_names(state, task)
         follows_others = binds.recorded_paths(task) or data.guarded(state, service, task)
-        predecessors = [state.tasks.get(task.replaces), self._left_running.get(user)]
-        predecessors += in_place.predecessors(state, task)
+        reads_all = reads_all or in_place.preferred_node(state, task)
+        predecessors = (state.tasks.get(task.replaces), self._left_running.get(user))
         return {
             *(("node", old.node_id) for old in predecessors if old is not None),
             ("service", task.service_id),

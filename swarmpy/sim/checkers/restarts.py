@@ -1,6 +1,6 @@
 """Invariants of restarts in place, from a model that knows only the tasks and what the Engines have started.
 
-- `no-restart`: no task is started twice.
+- `no-restart`: no task is started twice, unless the only record of its restart was in a daemon that has died.
 - `same-container`: a container that starts again is that of the slot's last run, for a later task with the
   same spec and with its own addresses, of a service that restarts in place.
 - `in-place`: such a task gets no new container if the last one has exited on its machine and could start.
@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from swarmpy.model.labels.compose import restarts_in_place
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task
+from swarmpy.model.specs.task import Reservations
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
 from swarmpy.plan.orchestrator.in_place import RESTART_STEP
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
@@ -28,8 +29,10 @@ MAX_RUNS = 5
 class _Run:
     container: Container
     machine: SimMachine
-    number: int
-    """Counts all starts."""
+    daemon: int
+    """The incarnation of the machine's daemon."""
+    started_at: int
+    is_restart: bool
 
 
 class RestartChecker(Checker):
@@ -68,7 +71,7 @@ class RestartChecker(Checker):
         node = state.nodes.get(old.node_id)
         if node is None or node.status.state is not NodeState.READY or node.description.problem:
             return
-        needs_room = task.view.resources.reservations != type(task.view.resources.reservations)()
+        needs_room = task.view.resources.reservations != Reservations()
         if node.view.availability == "active" and not (needs_room or task.view.container.mounts):
             yield "stays-put", f"task {task.name} left node {node.hostname}, which has its container"
 
@@ -77,15 +80,16 @@ class RestartChecker(Checker):
         task = self._tasks.get(container.task_id)
         if task is None:
             return
-        if task.id in self._runs:
+        if (earlier := self._runs.get(task.id)) and not _may_be_forgotten(task, earlier):
             yield "no-restart", f"task {task.name} was started twice"
-        if container.incarnation > 1:
+        if container.incarnation > 1 and earlier is None:
             self.restarts += 1
             if fault := self._fault_of_reuse(task, container):
                 yield "same-container", f"{task.name} started in a used container, but {fault}"
-        elif old := self._unused_predecessor(task, machine):
+        elif container.incarnation == 1 and (old := self._unused_predecessor(task, machine)):
             yield "in-place", f"{task.name} got a new container, although that of {old.name} could start"
-        self._runs[task.id] = _Run(container, machine, len(self._runs))
+        is_restart = container.incarnation > 1
+        self._runs[task.id] = _Run(container, machine, machine.incarnation, container.started_at, is_restart)
         self._last_task[container.id] = task.id
 
     def _fault_of_reuse(self, task: Task, container: Container) -> str:
@@ -130,6 +134,12 @@ class RestartChecker(Checker):
         while (earlier := self._tasks.get(task.replaces)) is not None:
             task = earlier
             yield task
+
+
+def _may_be_forgotten(task: Task, run: _Run) -> bool:
+    """Return whether the leader never learned of a restart. The journal may have been lost too."""
+    is_reported = task.status.reuse is not None and task.status.reuse.since <= run.started_at
+    return run.is_restart and run.daemon != run.machine.incarnation and not is_reported
 
 
 def _has_same_spec(old: Task, new: Task) -> bool:

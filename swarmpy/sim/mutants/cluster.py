@@ -16,7 +16,7 @@ from swarmpy.model.errors import Unavailable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.admission import service
-from swarmpy.plan.agent.tasks import reconcile
+from swarmpy.plan.agent.tasks import in_place, reconcile
 from swarmpy.plan.declaration import CommandTable, Declaration
 from swarmpy.plan.orchestrator import lost_nodes
 from swarmpy.plan.orchestrator.slots import with_state
@@ -52,6 +52,16 @@ def _stale_state_read() -> list[Patch]:
 @bug("places-anywhere", "tasks are placed on drained or down nodes", scenario="cluster")
 def _places_anywhere() -> list[Patch]:
     return [(filters, "is_ready", lambda node: True)]
+
+
+@bug(
+    "restarts-afresh",
+    "an agent gives every restart a new container",
+    scenario="cluster",
+    faults=("container-dies",),
+)
+def _restarts_afresh() -> list[Patch]:
+    return [(in_place, "offer", lambda *_: None)]
 
 
 @bug("overbooks", "the scheduler ignores existing reservations", scenario="cluster")

@@ -5,6 +5,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.history.plan import events
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model.labels import dependencies
 from swarmpy.model.labels.compose import IN_PLACE_LABEL
@@ -13,7 +14,7 @@ from swarmpy.model.objects import Reuse, Task, TaskHealth
 from swarmpy.plan import levels
 from swarmpy.plan.lookup import task_targets
 from swarmpy.state.changes import Put
-from tests.plan.harness import PlanHarness, make_node, spec
+from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 
 LABELS = {IN_PLACE_LABEL: "true"}
 
@@ -110,6 +111,24 @@ def test_task_that_has_moved_does_not_return_to_an_old_container() -> None:
     assert (stage.task.node_id, stage.offered) == (f"node-{first}", ())
 
 
+@pytest.mark.parametrize("returns", [True, False])
+def test_task_waits_briefly_for_its_node_after_all_were_down(returns: bool) -> None:
+    stage = Stage()
+    old = stage.task
+    home, other = ("w1", "w2") if old.node_id == "node-w1" else ("w2", "w1")
+    for name in (other, home):
+        stage.set_node(name, state=NodeState.DOWN)
+    stage.advance(600)
+    stage.set_node(other, state=NodeState.READY)
+    assert stage.advance(29).wake_at == stage.now + SECOND
+    assert stage.task.status.err == f"waiting a moment for node {home}, which has its container"
+    if returns:
+        stage.set_node(home, state=NodeState.READY)
+    stage.advance(1)
+    assert stage.task.node_id == f"node-{home if returns else other}"
+    assert stage.offered == ((old.id,) if returns else ())
+
+
 @pytest.mark.parametrize("replicas", [1, None])
 def test_container_outlasts_tasks_that_never_started_without_any_history(replicas: int | None) -> None:
     stage = Stage(history=0, replicas=replicas)
@@ -135,6 +154,17 @@ def test_container_outlasts_tasks_that_never_started_without_any_history(replica
 )
 def test_only_a_crash_loop_gives_the_container_up(seconds: float, state: TaskState, runs: int | None) -> None:
     assert Stage().runs_until_new_container(seconds, state) == runs
+
+
+def test_timeline_has_each_crash_and_says_when_the_container_is_given_up() -> None:
+    stage = Stage()
+    found = []
+    for _ in range(5):
+        before = stage.state
+        stage.end(1)
+        found += [event.details for event in events.between(before, stage.state)]
+        stage.start()
+    assert found == [(), (), (), (), ("its container keeps failing, so the next task gets a new one",)]
 
 
 def test_exit_with_0_counts_after_a_crash() -> None:

@@ -18,6 +18,7 @@ from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Node, Object, Release, Service, Task, UpdateStatus
 from swarmpy.model.streams.records import MINUTE, Event, MemoryKill, Record
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.orchestrator import in_place
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.failures import failure_message, is_failure, log_task, without_check_output
 from swarmpy.plan.problems.nodes import outage_reason
@@ -242,6 +243,9 @@ def _tasks(old: ClusterState, new: ClusterState) -> Iterator[Event]:
         if kill and node:
             text = "out of memory: the memory guard killed a task"
             event = replace(event, kind=MEMORY, variant="guard", text=text, details=_details(*kill))
+        if in_place.is_given_up(new, service, task):
+            text = "its container keeps failing, so the next task gets a new one"
+            event = replace(event, variant=f"{event.variant} given up", details=(*event.details, text))
         yield event
 
 
