@@ -18,10 +18,11 @@ FILE = """
 services:
   app:
     image: {image}
-    command: [sh, -c, "{count}; httpd -p 80 -h /; {wait}"]
+    command: [sh, -c, "{count}; echo x >>/unnamed/runs; httpd -p 80 -h /; {wait}"]
     hostname: shop
     networks: [front, back]
     secrets: [key]
+    volumes: [/unnamed, ./files:/files:ro, /var/run/docker.sock:/run/docker.sock:ro]
     post_start: [{{command: [sh, -c, "echo x >>/hooks"]}}]
   client:
     image: {image}
@@ -55,15 +56,18 @@ def next_run(cluster: Cluster, service: str, before: tuple[str, str]) -> tuple[s
 
 
 def test_container_starts_again_with_its_files(pair: Cluster, tmp_path) -> None:
-    cluster, user = pair, Deployer(pair, tmp_path, "s")
-    (user.folder / "key").write_text("open sesame")
+    cluster, user = pair, Deployer(pair, tmp_path, "s", "docker-socket")
+    (user.folder / "key").write_text("open sesame\n")
+    (user.folder / "files").mkdir()
+    (user.folder / "files/a").write_text("shipped")
     (user.folder / "compose.yaml").write_text(FILE.format(image=BUSYBOX, count=COUNT, wait=WAIT))
     user.run("stack", "deploy", "--detach=false", "-c", str(user.folder / "compose.yaml"), "s")
     first = {name: running(cluster, name) for name in ("app", "client", "locked", "swarm")}
 
     def check_app(runs: int) -> None:
-        found = user.shell("app", "wc -l </runs; wc -l </hooks; hostname; cat /run/secrets/key")
-        assert found.splitlines() == [str(runs), "1", "shop", "open sesame"]
+        found = user.shell("app", "wc -l </runs; wc -l </hooks; hostname; cat /run/secrets/key /files/a")
+        assert found.splitlines() == [str(runs), "1", "shop", "open sesame", "shipped"]
+        assert user.shell("app", "test -S /run/docker.sock && wc -l </unnamed/runs") == str(runs)
         fetch = "timeout 3 wget -qO- http://app/runs | wc -l"
         wait_until(lambda: user.shell("client", fetch) == str(runs), 30, "it answers under its name")
         for flags in ((), ("--tail=1",), ("--since=1h",)):
@@ -79,6 +83,8 @@ def test_container_starts_again_with_its_files(pair: Cluster, tmp_path) -> None:
     check_app(2)
     assert "non-zero exit (3)" in user.run("service", "ps", "--no-trunc", "s_app")
     assert cluster.docker("exec", second[1], "hostname").stdout.strip() == "shop"
+    [inspected] = json.loads(cluster.docker("inspect", second[1]).stdout)
+    assert sorted(inspected["NetworkSettings"]["Networks"]) == ["s_back", "s_front"]
     assert next_run(cluster, "swarm", first["swarm"])[1] != first["swarm"][1]
     wait_until(
         lambda: running(cluster, "locked")[1] not in ("", first["locked"][1]), 120, "the lock is left behind"
@@ -96,4 +102,4 @@ def test_container_starts_again_with_its_files(pair: Cluster, tmp_path) -> None:
 
     user.run("service", "restart", "s_app")
     assert next_run(cluster, "app", third)[1] != third[1]
-    assert user.shell("app", "wc -l </runs") == "1"
+    assert user.shell("app", "wc -l </runs; wc -l </unnamed/runs").split() == ["1", "4"]

@@ -369,8 +369,7 @@ class Worker:
                     self._reconcile(self._containers)
                     active = self._active_task_ids(self._containers)
                     self._network.engine_networks.set_active_tasks(active)
-                    first = {one.first_task_id for one in self._containers if one.task_id in active}
-                    await self._mounts.retain(active | first)
+                    await self._mounts.retain(active)
                     if self._is_idle and not self._trigger.stale:
                         self._empty.set()
                     if self._network.engine_networks.stale:
@@ -496,13 +495,14 @@ class Worker:
         return node_local | {connection.network_id for action in creates for connection in action.connections}
 
     def _active_task_ids(self, containers: tuple[Container, ...]) -> set[str]:
-        """Return the IDs of the tasks that are running or may still run."""
+        """Return the IDs of the tasks that are running or may still run, and of the first tasks of their
+        containers, after which files and private networks are named.
+        """
         wanted = {key for key, local in self.tasks.items() if local.status.state not in TERMINAL}
-        return (
-            wanted
-            | self._in_flight.keys()
-            | {container.task_id for container in containers if container.alive}
-        )
+        active = wanted | self._in_flight.keys() | {one.task_id for one in containers if one.alive}
+        unstarted = (local for local in self.tasks.values() if local.status.state < TaskState.STARTING)
+        holders = active | {key for local in unstarted for key in local.assigned.predecessors}
+        return active | {one.first_task_id for one in containers if one.task_id in holders}
 
     def _has_networks(self, task_id: str) -> bool:
         local = self.tasks.get(task_id)

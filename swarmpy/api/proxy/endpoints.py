@@ -177,11 +177,11 @@ def rewrite_inspect(inspected: Json) -> bool:
 
 def rename_private_networks(inspected: Json) -> None:
     """Give a task's private Engine networks the names of their cluster networks, in place."""
-    task_id = owner_id(inspected)
+    ours = [endpoint for endpoint, _ in _driver_endpoints(inspected)]
     networks = _get_object(_get_object(inspected, "NetworkSettings"), "Networks")
     host = _get_object(inspected, "HostConfig")
     for name in list(networks):
-        if task_id and private_networks.task_of(name) == task_id:
+        if private_networks.task_of(name) and networks[name] in ours:
             networks[private_networks.cluster_name(name)] = networks.pop(name)
             if host.get("NetworkMode") == name:
                 host["NetworkMode"] = private_networks.cluster_name(name)

@@ -16,8 +16,9 @@ from swarmpy.model.objects import ADOPTED_LABEL, Service, Task
 from swarmpy.model.specs import endpoint_view, template_view
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.dependencies.holds import is_awaited
+from swarmpy.plan.lookup.predecessors import predecessors
 from swarmpy.plan.network.gaps import NO_DUTIES, ListenerDuties, listener_duties
-from swarmpy.plan.orchestrator import completion, image_checks, in_place
+from swarmpy.plan.orchestrator import completion, image_checks
 from swarmpy.plan.orchestrator.health import is_left_to_leader, may_migrate
 from swarmpy.plan.releases.lifecycle_hooks import hooks_must_pass
 from swarmpy.plan.volumes import checkpoints, replicas
@@ -78,15 +79,15 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         may_migrate=may_migrate(state, service, task),
         image_check=image_checks.duty(state, service, task),
         hooks_must_pass=hooks_must_pass(state, service, task),
-        predecessors=_predecessors(state, task),
+        predecessors=_container_holders(state, task),
         reuse=task.status.reuse,
     )
 
 
-def _predecessors(state: ClusterState, task: Task) -> tuple[str, ...]:
+def _container_holders(state: ClusterState, task: Task) -> tuple[str, ...]:
     if task.in_place is None or task.status.state >= TaskState.STARTING:
         return ()
-    return tuple(old.id for old in in_place.predecessors(state, task) if old.node_id == task.node_id)
+    return tuple(old.id for old in predecessors(state, task) if old.node_id == task.node_id)
 
 
 def _desired_state(state: ClusterState, task: Task) -> TaskState:

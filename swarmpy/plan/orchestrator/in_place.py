@@ -8,22 +8,17 @@ A container's own files can keep it from starting, as a stale PID file does. So 
 runs in a row, of which none but the first lasted STABLE_RUN.
 """
 
-from operator import attrgetter
-
-from msgspec.structs import replace
-
 from swarmpy.model.labels.compose import restarts_in_place
-from swarmpy.model.lifecycle import MESSAGE_ENFORCED, SELF_TERMINATED, TaskState, holds_resources
+from swarmpy.model.lifecycle import SELF_TERMINATED, TaskState, holds_resources
 from swarmpy.model.objects import InPlace, Service, Task
-from swarmpy.model.specs import SECOND, TaskTemplate, endpoint_view
+from swarmpy.model.specs import SECOND
 from swarmpy.plan import levels
 from swarmpy.plan.lookup import needs
+from swarmpy.plan.lookup.predecessors import named_by
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_EXITS = 5
 STABLE_RUN = 60 * SECOND
-RESTART_STEP = 1_000_000
-"""What a deployment adds to `ForceUpdate` to restart containers. The owner's restart adds 1, for new ones."""
 
 
 def inherit(state: ClusterState, service: Service, old: Task | None) -> InPlace | None:
@@ -44,18 +39,13 @@ def is_given_up(state: ClusterState, service: Service, task: Task) -> bool:
 
 def _possible_holders(state: ClusterState, old: Task) -> tuple[str, ...]:
     """Return the last task that has reported a container, and before it the later ones that still may."""
-    found = []
-    for task in (old, *_named_by(state, old)):
+    found: list[str] = []
+    for task in (old, *named_by(state, old)):
         if task.status.container_id:
             return (*found, task.id)
         if holds_resources(task.status.state):
             found.append(task.id)
     return tuple(found)
-
-
-def _named_by(state: ClusterState, task: Task) -> list[Task]:
-    keys = task.in_place.predecessors if task.in_place else ()
-    return [state.tasks[key] for key in keys if key in state.tasks]
 
 
 def _count_exits(state: ClusterState, service: Service, old: Task) -> int:
@@ -71,40 +61,6 @@ def _count_exits(state: ClusterState, service: Service, old: Task) -> int:
     if earlier and old.is_stopped_as_unhealthy and not old.ran_for:
         return MAX_EXITS  # each further attempt would be given twice as long
     return earlier + 1
-
-
-def predecessors(state: ClusterState, task: Task) -> list[Task]:
-    """Return the tasks whose container `task` may take over if it gets their node, newest first."""
-    return [old for old in _named_by(state, task) if old.desired < TaskState.REMOVE and _is_same(old, task)]
-
-
-def _is_same(old: Task, new: Task) -> bool:
-    """Return whether two tasks ask for the same container. The owner's restart changes the template too."""
-    if endpoint_view(old.endpoint).is_outdated_by(endpoint_view(new.endpoint)):
-        return False
-    return old.template == new.template or _comparable(old.view) == _comparable(new.view)
-
-
-def _comparable(template: TaskTemplate) -> TaskTemplate:
-    """Leave out the placement, a deployment's restarts, and the order in which the cluster added mounts."""
-    mounts = tuple(sorted(template.container.mounts, key=attrgetter("target")))
-    container = replace(template.container, mounts=mounts)
-    forced = template.force_update % RESTART_STEP
-    return replace(
-        template, container_spec=container, placement=TaskTemplate().placement, force_update=forced
-    )
-
-
-def preferred_node(state: ClusterState, task: Task) -> str:
-    """Return the ID of the node with the container that a pending task could take over, or "".
-
-    A task that was evicted or is being moved is meant to leave its node.
-    """
-    if task.node_id or not (found := predecessors(state, task)):
-        return ""
-    old = found[-1]
-    is_leaving = old.desired <= TaskState.RUNNING or old.status.message == MESSAGE_ENFORCED
-    return "" if is_leaving else old.node_id
 
 
 def awaited_tasks(newest: Task) -> tuple[str, ...]:

@@ -14,9 +14,9 @@ from swarmpy.model.specs import SECOND
 from swarmpy.model.status_text import lacks_bind_source
 from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan.allocator.attachments import summarize_networks
+from swarmpy.plan.lookup.predecessors import preferred_node
 from swarmpy.plan.nodes.liveness import RESTART_GRACE
 from swarmpy.plan.nodes.status import is_active, is_usable
-from swarmpy.plan.orchestrator import in_place
 from swarmpy.plan.scheduler.filters import (
     NodeInfo,
     Requirements,
@@ -187,7 +187,7 @@ class SchedulingPass:
 
     def _node_with_container(self, task: Task, decision: Decision) -> NodeInfo | None:
         """Return the node on which the task could restart in place, if its volumes allow that."""
-        node_id = in_place.preferred_node(self.state, task)
+        node_id = preferred_node(self.state, task)
         is_allowed = decision is None or (isinstance(decision, Choice) and node_id in decision.allowed)
         if not is_allowed or node_id not in self._node_set.ranks:
             return None

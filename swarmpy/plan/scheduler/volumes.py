@@ -17,6 +17,7 @@ from swarmpy.plan import constraints
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.namespaces import owner_for, shared_in, sharers_of, task_to_join
+from swarmpy.plan.lookup.predecessors import preferred_node
 from swarmpy.plan.nodes.status import (
     availability,
     is_active,
@@ -26,7 +27,6 @@ from swarmpy.plan.nodes.status import (
     is_shutting_down,
     is_usable,
 )
-from swarmpy.plan.orchestrator import in_place
 from swarmpy.plan.scheduler import namespaces
 from swarmpy.plan.scheduler.capacity import static_misfit
 from swarmpy.plan.scheduler.explain import NodeVerdict
@@ -194,7 +194,6 @@ class VolumePlacement:
         is_shared = is_shared or bool(shared.followed_volumes(state, service, task))
         reads_all = is_shared or isinstance(decision, Choice) or survey.awaited_names(state, task)
         follows_others = binds.recorded_paths(task) or data.guarded(state, service, task)
-        reads_all = reads_all or in_place.preferred_node(state, task)
         predecessors = (state.tasks.get(task.replaces), self._left_running.get(user))
         return {
             *(("node", old.node_id) for old in predecessors if old is not None),
@@ -203,7 +202,7 @@ class VolumePlacement:
             *(("volume", name) for name in (*names, *(volume.name for volume in volumes))),
             *(("node", volume.node_id) for volume in volumes),
             *(("node", node_id) for name in names for node_id in replicas.copy_nodes(state, name)),
-            *([("node", ANY)] if reads_all or follows_others else []),
+            *([("node", ANY)] if reads_all or follows_others or preferred_node(state, task) else []),
             *([EVERYTHING] if shared_in(task.view).owner or (service and sharers_of(state, service)) else []),
         }
 

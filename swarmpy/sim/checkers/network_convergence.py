@@ -137,9 +137,12 @@ def _endpoint_ids(container: Container, network_id: str) -> Iterator[str]:
 
 
 def _check_engine_networks(machine: SimMachine, state: ClusterState) -> Iterator[CheckFailure]:
+    in_use = {
+        name for one in machine.dockerd.all_containers if one.task_id in state.tasks for name in one.networks
+    }
     for name, key in sorted(machine.dockerd.networks.items()):
         if key not in state.networks:
             yield "nothing-leaks", f"the Engine on {machine.name} still has removed network {name}"
         task_id = private_networks.task_of(name)
-        if task_id and task_id not in state.tasks:
+        if task_id and task_id not in state.tasks and name not in in_use:
             yield "nothing-leaks", f"the Engine on {machine.name} still has a removed task's network {name}"

@@ -15,7 +15,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task
 from swarmpy.model.specs.task import Reservations
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
-from swarmpy.plan.orchestrator.in_place import RESTART_STEP
+from swarmpy.plan.lookup.predecessors import RESTART_STEP
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import SimMachine
@@ -119,7 +119,8 @@ class RestartChecker(Checker):
         has_ended = old.status.state > TaskState.RUNNING and old.state_since <= task.created_at
         if not has_ended or old.desired is TaskState.REMOVE or self._may_give_up(old, run):
             return None
-        return None if run.container.error or run.container.removed_by_hand else old
+        is_refused = run.container.error and "network mode" not in run.container.error  # that is our doing
+        return None if is_refused or run.container.removed_by_hand else old
 
     def _may_give_up(self, old: Task, run: _Run) -> bool:
         """Return whether the container may count as one that cannot start."""

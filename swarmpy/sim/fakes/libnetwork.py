@@ -80,6 +80,9 @@ class Libnetwork:
 
     async def _connect(self, container: Container, path: str, incarnation: int) -> None:
         attached = self._attached[path] = []
+        for network in (container.config.get("NetworkingConfig") or {}).get("EndpointsConfig") or ():
+            if network not in self._daemon.networks:  # even if the container has left it, as in Engine 26
+                raise EngineError(f"could not find a network matching network mode {network}", missing=True)
         for network in sorted(container.networks):
             if network not in self._daemon.networks:
                 raise EngineError(f"network {network} not found", missing=True)

@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import json
+import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -72,6 +73,12 @@ FEATURE_SHORTCUTS: list[Patch] = [
 ]
 
 
+def _raft_settings(sim: Simulation, rng: random.Random) -> RaftSettings:
+    usual = RaftSettings(snapshot_entries=rng.choice((30, 100, 10_000)), keep_entries=20)
+    is_short = sim.make_rng("snapshots").random() < SHORT_LOG_RATE
+    return RaftSettings(snapshot_entries=12, keep_entries=2) if is_short else usual
+
+
 class ClusterScenario:
     """One simulated cluster. m1 initializes it and the other machines join.
 
@@ -94,9 +101,7 @@ class ClusterScenario:
         sim.is_fatal = lambda error: isinstance(error, CorruptError)
         rng = sim.make_rng("shape")
         self.duration = duration
-        self.settings = RaftSettings(snapshot_entries=rng.choice((30, 100, 10_000)), keep_entries=20)
-        if sim.make_rng("snapshots").random() < SHORT_LOG_RATE:
-            self.settings = RaftSettings(snapshot_entries=12, keep_entries=2)
+        self.settings = _raft_settings(sim, rng)
         self.history_limit = rng.choice((1, 2, 5))
         self.raft_checker = RaftChecker(sim)
         self.latest = ClusterState()

@@ -10,7 +10,7 @@ from swarmpy.features.stacks.plan.deploy import OptionalKeys, Stack
 from swarmpy.model import decoding
 from swarmpy.model.labels.compose import IN_PLACE_LABEL, is_from_compose, restarts_in_place
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.plan.orchestrator.in_place import predecessors
+from swarmpy.plan.lookup.predecessors import predecessors
 from swarmpy.state.changes import Put
 from tests.features.stacks.harness import StackHarness, node
 

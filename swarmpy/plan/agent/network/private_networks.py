@@ -3,6 +3,9 @@
 The Engine's resolver answers for the name, short ID and hostname of every container on the same Engine
 network, before it asks ours. That cannot be turned off. But an Engine network is only a name for our driver,
 so a task that has one to itself is on the same overlay, and only our resolver knows its names there.
+
+A container that is restarted in place keeps the names of its first task: newer Engines start no container
+without the network that it was created on.
 """
 
 _SEPARATOR = "+"
@@ -20,6 +23,12 @@ def private_name(network: str, task_id: str, *, ingress: bool) -> str:
 def cluster_name(engine_network: str) -> str:
     """Return the name of the cluster network behind one of swarmpy's Engine networks, private or shared."""
     return engine_network.partition(_SEPARATOR)[0].removeprefix(_SORTS_LAST)
+
+
+def of_task(engine_network: str, task_id: str) -> str:
+    """Return the name that the network has for another task. That of a shared one is the same."""
+    shared, separator, _ = engine_network.partition(_SEPARATOR)
+    return f"{shared}{separator}{task_id}" if separator else shared
 
 
 def task_of(engine_network: str) -> str:

@@ -7,6 +7,7 @@ once converged. The worker handles concurrency limits and retries.
     an error before starting: rejected; desired >= shutdown: stopped, then shutdown
 """
 
+import dataclasses
 from collections.abc import Iterable, Mapping
 
 import msgspec
@@ -484,6 +485,10 @@ def _plan_takeover(
         lookup = hostnames.Lookup(lookup.sources, hostnames.record_of(task, offer.container.hostname))
     folders = log_folders(template_view(task.template).container)
     hooks = in_place.hooks_passed(offer.owner, local)
+    first = offer.container.first_task_id
+    connections = tuple(
+        dataclasses.replace(one, network=private_networks.of_task(one.network, first)) for one in connections
+    )
     return (TakeOver(local.id, offer.container.id, task.name, connections, lookup, folders, hooks),)
 
 

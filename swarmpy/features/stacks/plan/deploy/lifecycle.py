@@ -8,8 +8,8 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, service_view
 from swarmpy.plan import levels
+from swarmpy.plan.lookup.predecessors import RESTART_STEP
 from swarmpy.plan.orchestrator.completion import is_undecided
-from swarmpy.plan.orchestrator.in_place import RESTART_STEP
 from swarmpy.plan.orchestrator.progress import count_finished_slots, final_tasks
 
 
