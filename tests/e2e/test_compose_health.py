@@ -13,9 +13,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(600)]
 
 CHECK = "wget -qO /dev/null http://127.0.0.1/"
 DOCKERFILE = f"FROM {WEB_1}\nHEALTHCHECK --interval=2s --retries=2 CMD {CHECK}\n"
-CONNECT_ONCE = (
-    "wget -T 3 -qO /dev/null http://db/ && r=connected || r=alone; echo $$r >>/data/starts; exec serve"
-)
+CONNECT_ONCE = "wget -qO /dev/null http://db/ && r=connected || r=alone; echo $$r >>/data/starts; exec serve"
 
 
 def on(node, script, **keys):
@@ -50,7 +48,7 @@ def test_a_worker_keeps_running_and_an_application_waits_for_its_database_after_
         assert wait in ci.run("explain", "shop_app")
         cluster.start("w1", "node")
         wait_until(lambda: len(starts()) >= count, 120, "the application has started")
-        assert starts() == ["connected"] * count
+        assert starts() == ["connected"] * count, output("service", "logs", "shop_app")
 
     with new_lab("health", workers=1) as cluster:
         cluster.destructive = True
