@@ -12,7 +12,7 @@ from swarmpy.model import messages as m
 from swarmpy.model.labels.lifecycle_hooks import POST_START
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Resource
-from swarmpy.plan.orchestrator.in_place import RESTART_STEP
+from swarmpy.plan.lookup.predecessors import RESTART_STEP
 from swarmpy.ports import EngineError
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.disk import SimDisk
