@@ -40,7 +40,7 @@ _HOOK_FIELDS = {
 FIELDS: dict[str, Reader] = {
     **{key: sequence(keys.record(f"services.{key}", _HOOK_FIELDS, "command")) for key in _HOOKS},
     **{option.key: _option(option) for option in OPTIONS},
-    "mem_reservation": size,
+    "mem_reservation": size,  # its label has bytes
 }
 
 

@@ -201,3 +201,9 @@ def test_compose_file_may_be_committed_or_stored(load):
     assert (env(stored), stored.warnings) == ({"A": "1"}, ())
     assert env(load({".env": "COMPOSE_FILE=compose.yaml:prod.yaml"})) == {"A": "1"}
     assert env(load({}, keeps="deployed")) == {}
+
+
+def test_a_stored_value_with_braces_is_recognised_in_the_running_service(load):
+    stored = {"KEY": "a{{b"}
+    first = specs(load(PLACEHOLDER, variables=stored, env=EnvSettings(confirmed=("KEY",))))
+    assert specs(load({}, variables=stored, deployed=first)) == first

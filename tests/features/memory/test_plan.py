@@ -228,6 +228,12 @@ def test_only_writers_of_volumes_and_of_host_directories():
     assert [task.id for task in found if task.is_only_writer] == ["db", "files"]
 
 
+def test_a_soft_limit_protects_like_a_reservation():
+    template = json.dumps({"ContainerSpec": {"Labels": {"io.swarmpy.mem-reservation": str(8 * MIB)}}})
+    [found] = culprit.candidates([replace(make_task("db"), template=template)], {})
+    assert found.reservation == 8 * MIB
+
+
 def test_a_shortage_that_hovers_at_the_mark_is_reported_once():
     levels = [900] * 10 + [100] * 5 + [900] * 5 + [150] * 20 + ([250] * 50 + [160] * 50) * 9 + [900] * 60
     shortage = reports.Shortage()

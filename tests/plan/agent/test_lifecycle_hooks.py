@@ -69,6 +69,13 @@ def test_the_labels_of_an_image_run_nothing():
         assert [stop.hooks for stop in decide(known, labelled)] == [()]
 
 
+@pytest.mark.parametrize(("args", "entrypoint"), [([], []), (["ls"], [""])])
+def test_an_empty_entrypoint_leaves_the_images_command(args, entrypoint):
+    template = json.dumps({"ContainerSpec": {"Image": "i", "Command": [""], "Args": args}})
+    body, _ = create_body(assigned(template=template), NODE, "cluster", {})
+    assert (body["Entrypoint"], body.get("Cmd", [])) == (entrypoint, args)
+
+
 def test_the_engines_options_reach_the_container():
     values = {"uts": "host", "cpu-shares": "90", "domainname": "a.test", "pid": "container:other"}
     labels = {f"io.swarmpy.{key}": value for key, value in values.items()}

@@ -10,6 +10,7 @@ from swarmpy import compose
 from swarmpy.compose.context import EnvFile, display_name
 from swarmpy.compose.errors import message, quote
 from swarmpy.compose.passwords import unset_passwords
+from swarmpy.compose.placeholders import escaped
 from swarmpy.compose.precedence import overruled
 from swarmpy.compose.problems import Problems
 from swarmpy.compose.readers import Section
@@ -63,7 +64,7 @@ class StoredEnvFiles:
         running = self._running.get(self._service_name(file))
         settled = {*self._options.env.confirmed, *file.service.get("environment", ())}
         for name, value in self._options.variables.items():
-            if name in settled or (running and running.get(name) == value):
+            if name in settled or (running and _stands_for(running.get(name), value)):
                 continue
             if committed and name in committed:
                 if self._may_depend_on_other_value(name, value):
@@ -79,7 +80,7 @@ class StoredEnvFiles:
     def _may_depend_on_other_value(self, name: str, value: str) -> bool:
         if not self._running:
             return not self._options.is_preview  # the volumes outlast `stack rm`, but not a preview
-        return any(environment.get(name, value) != value for environment in self._running.values())
+        return not all(_stands_for(one.get(name, value), value) for one in self._running.values())
 
     def command(self, verb: str, *flags: str) -> str:
         """Return the command line that changes these variables, up to the stack's name."""
@@ -162,7 +163,7 @@ class StoredEnvFiles:
             running = self._running.get(self._service_name(file), {})
             planned = file.service.get("environment", {})
             for name, value in self._options.erased.items():
-                if running.get(name) == value and planned.get(name) != value:
+                if _stands_for(running.get(name), value) and planned.get(name) != value:
                     names.add(name)
         return names
 
@@ -219,3 +220,8 @@ class StoredEnvFiles:
 def _relative(path: str) -> str:
     """Return a path from the repository's root. One that leads outside stays absolute."""
     return display_name(os.path.normpath(path))
+
+
+def _stands_for(deployed: str | None, value: str) -> bool:
+    """Return whether a variable of a deployed spec was made from `value`."""
+    return deployed in (value, escaped(value))

@@ -58,13 +58,16 @@ RECREATE_TIMEOUT = 3600.0
 
 
 @contextmanager
-def _all_problems() -> Iterator[Problems]:
-    """End the block with a CommandError that has a line for each problem of the files, if there are any."""
+def _all_problems(*further: str) -> Iterator[Problems]:
+    """End the block with a CommandError that has a line for each problem of the files, if there are any.
+
+    The `further` lines follow those.
+    """
     problems = Problems()
     with problems.noted():
         yield problems
     if problems.errors:
-        raise CommandError("\n".join(problems.errors))
+        raise CommandError("\n".join([*problems.errors, *further]))
 
 
 def config(parsed: ParsedArgs) -> int:
@@ -188,8 +191,8 @@ def _load(
     try:
         check_may_change(client, [name])
         record = releases.read_history(client, name)
-    except CommandError:
-        with _all_problems() as problems:
+    except CommandError as error:
+        with _all_problems(error.message) as problems:  # the stack's own reading may not have them
             stack = compose.convert(files.load(problems), name)
         for warning in stack.warnings:
             warn(f"Warning: {warning}")
