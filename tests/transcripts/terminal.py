@@ -29,6 +29,8 @@ class Terminal(OwnerScenario):
         super().__init__(1, 1, workers, (), None)
         self.folder, self._script = folder, script
         self.lines = []
+        self.serves_before_crash = False
+        """Whether an image with the tag `crash` first answers for long enough to be given traffic."""
         self.statuses = {}
         """By service, what it answers whatever its version, as with a broken plugin."""
         for machine in self.sim.machines.values():
@@ -42,8 +44,10 @@ class Terminal(OwnerScenario):
         return self._state
 
     def _behaviour(self, image):
+        if ":crash" in image and self.serves_before_crash:
+            return Behaviour(runs_for=(1.0, 1.0), exit_code=1, output=CRASH_LOG)
         if ":crash" in image:
-            return Behaviour(runs_for=(0.1, 0.1), exit_code=1, output=CRASH_LOG)
+            return Behaviour(runs_for=(0.1, 0.1), exit_code=1, output=CRASH_LOG, listen_delay=None)
         if "migrate" in image:
             return Behaviour(runs_for=(1.0, 1.0))
         return Behaviour(application=self)

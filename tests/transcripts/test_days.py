@@ -65,7 +65,9 @@ async def gitea(terminal):
     await terminal.type(deploy)
     await terminal.type("swarmpy stack rollback git")
     terminal.edit("gitea:1.24", "gitea:crash")
+    terminal.serves_before_crash = True
     await terminal.type(deploy, 1)
+    terminal.serves_before_crash = False
     terminal.edit("gitea:crash", "gitea:1.25")
     await terminal.type(deploy)
     await terminal.type("swarmpy service update --image gitea/gitea:crash git_server", 1)
