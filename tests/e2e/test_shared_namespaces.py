@@ -73,6 +73,8 @@ def test_a_sharer_follows_its_vpn_and_never_sends_past_it(cluster, tmp_path):
         "deploy": {"placement": {"constraints": ["node.role==worker"]}},
     }
     services["tool"] = shell("true", network_mode="container:gluetun", pid="service:vpn", ipc="service:vpn")
+    seed = {"image": BUSYBOX, "network_mode": "service:vpn", "command": "sleep 2"}
+    services |= {"seed": seed, "once": seed | {"profiles": ["tools"]}}
     deploy(cluster, tmp_path, stack)
     task = await_joined(cluster, "")
     for kind in ("pid", "ipc"):
@@ -83,11 +85,22 @@ def test_a_sharer_follows_its_vpn_and_never_sends_past_it(cluster, tmp_path):
         )
     first = get(cluster, 8080)
     assert cluster.swarmpy("exec", "s_outside", "wget", "-qO-", "http://vpn:8080").stdout == first
-    assert cluster.swarmpy("run", "s_tool", "wget", "-qO-", "http://127.0.0.1:8080").stdout == first
+    for service in ("s_tool", "s_once"):
+        words = ["-c", str(tmp_path / "compose.yaml"), service, "wget", "-qO-", "http://127.0.0.1:8080"]
+        assert cluster.swarmpy("run", *words).stdout == first
+    wait_until(
+        lambda: "Complete" in cluster.swarmpy("service", "ps", "s_seed").stdout, 30, "the step has ended"
+    )
     assert variables["OUTSIDE"] in cluster.swarmpy("exec", "s_app", "nslookup", "-type=a", "outside.").stdout
 
     node, key = container(cluster, "s_vpn")
     before = container(cluster, "s_app")
+    started = cluster.containers("s_app", node)
+    cluster.kill(node, "daemon")
+    cluster.start(node, "daemon")
+    await_joined(cluster, "")
+    assert cluster.containers("s_app", node) == started
+
     cluster.engine("kill", key, node=node)
     task = await_joined(cluster, task)
     assert container(cluster, "s_app") == before, "it has restarted in place, as its owner has"
@@ -118,6 +131,8 @@ def test_a_sharer_follows_its_vpn_and_never_sends_past_it(cluster, tmp_path):
         "the sharer waits",
     )
     assert not cluster.engine("ps", "-q", "--filter", f"id={key}", node=node).stdout
+    runs = cluster.swarmpy("service", "ps", "-q", "s_seed").stdout.split()
+    assert len(runs) == 1, "the listeners of the others do not make it a server"
     logs = cluster.swarmpy("service", "logs", "s_outside")
     requests = logs.stdout + logs.stderr
     assert requests.count("/by-vpn") >= 4, "the direct path was open at each start"
