@@ -15,7 +15,7 @@ from swarmpy.model.errors import PermissionDenied
 from swarmpy.model.grants import MAX_LENGTH, Grant, effect_of
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL, autoscale
-from swarmpy.model.labels.namespaces import shared_by
+from swarmpy.model.labels.namespaces import PID, Shared, shared_by
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.labels.snapshots import COMMAND_LABEL
 from swarmpy.model.labels.volumes import parse_lenders
@@ -166,13 +166,25 @@ def _needs(owner: Owner, spec: ServiceSpec) -> list[Need]:
 
 
 def _joined(owner: Owner, spec: ServiceSpec) -> list[ServiceSpec]:
-    """Return the specs of the services whose namespaces `spec` joins, directly or not."""
+    """Return the specs of the services whose namespaces `spec` joins, directly or not, and of those that join
+    its PID namespace, where it sees their files and variables.
+    """
+    state = owner.state
     found = [spec]
     for current in found:
-        service = owner.state.service_named(shared_by(current.task_template.container.labels).owner)
-        if service is not None and stack_of(service) == owner.stack:
-            found += [one for one in (service.view, service.requested.view) if one not in found]
+        others = [state.service_named(_shared(current).owner)]
+        if current is spec or PID in _shared(spec).namespaces:
+            others += [
+                one for one in state.services_joining(current.name) if PID in _shared(one.view).namespaces
+            ]
+        for service in sorted(filter(None, others), key=lambda one: one.name):
+            if stack_of(service) == owner.stack and service.name != spec.name:
+                found += [one for one in (service.view, service.requested.view) if one not in found]
     return found[1:]
+
+
+def _shared(spec: ServiceSpec) -> Shared:
+    return shared_by(spec.task_template.container.labels)
 
 
 def _passes_to_sharers(need: Need) -> bool:

@@ -12,9 +12,11 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels.namespaces import LABEL
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import User
+from swarmpy.model.specs import service_view
 from swarmpy.model.status_text import MESSAGE_LEFT_NAMESPACES
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan import levels
+from swarmpy.plan.access.specs import check_service
 from swarmpy.plan.lookup.needs import routed_in_front
 from swarmpy.plan.rebalance.obstacles import tied_to_nodes
 from swarmpy.state.changes import Put
@@ -347,6 +349,14 @@ def test_a_deployer_shares_only_what_its_stack_is_granted(h):
         h.up(vpn=vpn)
         with pytest.raises(deploy.StackError, match=f"(?s)to share the namespaces of s_vpn.*{grant}"):
             h.up(DEPLOYER, vpn=vpn, new=APP)
+
+
+def test_a_deployer_cannot_change_an_owner_to_read_a_powerful_sharers_processes(h):
+    h.up(vpn={}, tool={"pid": "service:vpn", "cap_add": ["SYS_PTRACE"]})
+    owner = h.service("vpn")
+    spec = service_view(owner.spec.replace("app:1", "app:2"))
+    with pytest.raises(ClusterError, match="to share the namespaces of s_tool"):
+        check_service(h.state, DEPLOYER, owner, spec)
 
 
 def test_nobody_shares_the_namespaces_of_another_stack(h):
