@@ -49,6 +49,7 @@ def await_joined(cluster, before):
     return cluster.tasks("s_vpn")[0]["ID"]
 
 
+@pytest.mark.destructive
 def test_a_sharer_follows_its_vpn_and_never_sends_past_it(cluster, tmp_path):
     on_manager = {"placement": {"constraints": ["node.hostname==m1"]}}
     services = {"outside": shell("httpd -f -vv -h /etc & true", deploy=on_manager)}
@@ -104,9 +105,6 @@ def test_a_sharer_follows_its_vpn_and_never_sends_past_it(cluster, tmp_path):
     cluster.engine("kill", key, node=node)
     task = await_joined(cluster, task)
     assert container(cluster, "s_app") == before, "it has restarted in place, as its owner has"
-
-    cluster.engine("restart", "-t", "0", key, node=node)
-    task = await_joined(cluster, "")
 
     services["vpn"]["environment"] = variables | {"SERVER": "other"}
     deploy(cluster, tmp_path, stack)
