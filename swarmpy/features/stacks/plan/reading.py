@@ -9,7 +9,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.labels import NAMESPACE_LABEL
-from swarmpy.model.labels.compose import Keeps
+from swarmpy.model.labels.compose import Keeps, is_from_compose
 from swarmpy.model.objects import ComposeReading
 from swarmpy.model.specs import service_view
 from swarmpy.plan import levels
@@ -71,8 +71,9 @@ def end_for_other_clients(
     """Forget the reading of a removed stack if another client, such as Docker's, creates it again."""
     if not isinstance(command, c.CreateService) or not state.compose_readings.rows:
         return admitted
-    stack = service_view(command.spec).labels.get(NAMESPACE_LABEL, "")
-    if stack not in state.compose_readings or owned(state, SERVICE, stack):
+    labels = service_view(command.spec).labels
+    stack = labels.get(NAMESPACE_LABEL, "")
+    if is_from_compose(labels) or stack not in state.compose_readings or owned(state, SERVICE, stack):
         return admitted
     changes, result = admitted
     return [*changes, Delete("compose-reading", stack, "stack created by another client")], result
