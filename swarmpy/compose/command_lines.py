@@ -44,9 +44,6 @@ class CommandLine(list[str]):
         except ValueError:
             return None
 
-    def __bool__(self) -> bool:
-        return bool(self.problem or len(self))
-
 
 def split_as_compose(text: str) -> list[str]:
     """Split a command line. Raises ValueError, with advice.

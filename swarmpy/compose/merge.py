@@ -10,6 +10,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import Any
 
+from swarmpy.compose.command_lines import CommandLine
 from swarmpy.compose.context import Context
 from swarmpy.compose.readers import Section
 from swarmpy.compose.reading import kept_warning
@@ -79,6 +80,8 @@ def _without(base: list[Any], override: list[Any], identity: Callable[[Section],
 
 def _is_empty_to_docker(path: _Path, value: Any) -> bool:
     """Whether Docker takes this value of an override file for unset."""
+    if isinstance(value, CommandLine):
+        return value.as_docker() == []
     if isinstance(value, Section) or path == ("privileged",):  # `false` must withdraw the privilege
         return False
     if path[0] == "depends_on" or _FREE_FORM.intersection(path[-2:-1]) or path[-1] in _ZERO_COUNTS:

@@ -130,6 +130,7 @@ def test_empty_values_override_in_a_new_service_of_any_stack_but_variables_follo
     reading = Reading(env_files=False, variables=False, keeps="deployed")
     spec = container(read("tty: true\nenvironment: [A=1]", "tty: false\nenvironment: [A=]", reading))
     assert (spec.get("TTY"), spec["Env"]) == (None, ["A=1"])
+    assert container(read("command: a", "command: '#b'", AS_DOCKER))["Args"] == ["a"]
     stack = read("tty: true", "tty: false", AS_DOCKER)
     assert container(stack)["TTY"] is True
     assert stack.warnings[0].startswith("b.yaml:4: the merging of services.a.tty is still read as by")

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model.commands import CreateService
-from swarmpy.model.labels.compose import DOCKER_READING_LABEL
+from swarmpy.model.labels.compose import DOCKER_READING_LABEL, LABEL
 from swarmpy.model.objects import ComposeReading, Volume
 from swarmpy.model.specs import compact_json
 from swarmpy.plan.levels import FEATURE_LEVEL, PREVIOUS_LEVEL
@@ -191,3 +191,11 @@ async def test_a_service_takes_a_free_port_of_its_range_and_keeps_it(rig, deploy
     assert published() == {"shop_a": [8003], "shop_b": [8001], "shop_c": [8002], "shop_fixed": [8000]}
     code, output = await deploy(text=file(z="8000-8003"))
     assert (code, "shop_fixed" in output) == (1, True)
+
+
+async def test_a_dependency_that_a_run_has_started_makes_no_choice(rig, in_project):
+    spec = {"Name": "shop_db", "Labels": LABELS | {LABEL: "true"}}
+    spec["TaskTemplate"] = {"ContainerSpec": {"Image": "db:1"}}
+    await rig.control.submit(CreateService(id="db", spec=compact_json(spec)))
+    code, output = await in_project(*DEPLOY)
+    assert (code, "Without it:" in output) == (1, True)
