@@ -49,8 +49,9 @@ def by_container(state: ClusterState, reference: str) -> Task | None:
             for task in state.tasks
             if task.id.startswith(reference) or task.status.container_id.startswith(reference)
         ]
-    if len({task.status.container_id or task.id for task in matches}) > 1:
-        raise InvalidArgument(f"{reference} is ambiguous ({len(matches)} tasks match): use the task's name")
+    owners = {_owner(state, task).id for task in matches}
+    if len(owners) > 1:
+        raise InvalidArgument(f"{reference} is ambiguous ({len(owners)} tasks match): use the task's name")
     return _owner(state, matches[0]) if matches and matches[0].status.container_id else None
 
 
@@ -59,7 +60,8 @@ def _owner(state: ClusterState, task: Task) -> Task:
     heirs = [
         other
         for other in state.tasks_of(task.service_id)
-        if other.node_id == task.node_id and other.status.container_id == task.status.container_id
+        if other.status.reuse and other.status.container_id == task.status.container_id
+        if (other.node_id, other.slot) == (task.node_id, task.slot)
     ]
     return max(heirs, key=attrgetter("created_at"), default=task)
 

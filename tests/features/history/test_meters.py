@@ -9,6 +9,7 @@ import pytest
 from swarmpy.features.history.agent.meters import MAX_READS, ServiceMeter
 from swarmpy.model.streams.usage import Counters
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.ports import ObservedContainer
 from swarmpy.sim.runtime.loop import SimLoop
 
 NAMES = [f"task{number}" for number in range(MAX_READS)]
@@ -24,9 +25,7 @@ class Node:
         state = SimpleNamespace(tasks={}, task_containers=[])
         for name in NAMES:
             state.tasks[name] = SimpleNamespace(assigned=SimpleNamespace(service_id=name, template=b"{}"))
-            container = SimpleNamespace(
-                id=name, labels={TASK_LABEL: name}, state="running", pid=1, started_at=0, written_volumes=()
-            )
+            container = ObservedContainer(name, name, {TASK_LABEL: name}, "running", pid=1)
             state.task_containers.append(container)
         clock = SimpleNamespace(monotonic=loop.time)
         self.meter = ServiceMeter(SimpleNamespace(state=state, engine=self, clock=clock))
