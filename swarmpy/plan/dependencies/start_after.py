@@ -5,6 +5,7 @@ Each wait has a deadline, and none is spent on a service that cannot start.
 """
 
 from swarmpy.model.labels import cron, dependencies
+from swarmpy.model.labels.volumes import parse_lenders
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
@@ -51,8 +52,8 @@ def _deadline(now: int, state: ClusterState, service: Service, other: Service, s
         if worst == "blocked" or _waits_for(state, other, service):
             return 0
         return since + (STALLED_WAIT if worst == "stalled" else MAX_WAIT)
-    if is_owner(service, other.name.lower()):  # its node keeps the order; `other` may need this one's port
-        return 0
+    if is_owner(service, other.name.lower()) and not _awaits_volumes(service, other):
+        return 0  # its node keeps the order, and `other` may need this one's port
     if other.update is not None and other.update.state in PAUSED_STATES:
         return 0
     slots = service_slots(state, other)
@@ -61,6 +62,13 @@ def _deadline(now: int, state: ClusterState, service: Service, other: Service, s
     if any(_keeps_serving(state, other, task, since) for slot in slots for task in slot.live):
         return 0
     return max(_slot_deadline(state, other, slot, since) for slot in slots)
+
+
+def _awaits_volumes(service: Service, other: Service) -> bool:
+    """Return whether a new service borrows volumes of `other`, which are known only once that has run."""
+    return service.awaits_start and other.name in parse_lenders(
+        service.requested.view.task_template.container.labels
+    )
 
 
 def _keeps_serving(state: ClusterState, service: Service, task: Task, since: int) -> bool:

@@ -370,3 +370,13 @@ def test_nobody_shares_the_namespaces_of_another_stack(h):
     assert "deploy that in this stack" in h.waits_for("app")
     with pytest.raises(deploy.StackError, match="not in the same stack"):
         h.up(other=app)
+
+
+@pytest.mark.parametrize(("keys", "is_held"), [({}, False), ({"volumes_from": ["vpn"]}, True)])
+def test_a_new_sharer_waits_for_the_owner_whose_volumes_it_borrows(h, monkeypatch, keys, is_held):
+    with monkeypatch.context() as patch:
+        patch.setattr(h, "settle", h.plan)
+        h.up(vpn={}, app=APP | keys | {"depends_on": ["vpn"]})
+    assert (h.service("app").held is not None) == is_held
+    h.settle()
+    assert h.together("app")
