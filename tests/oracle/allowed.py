@@ -50,7 +50,9 @@ def _start_stopped(step: Step, projects: Sequence[Project], site: ComposeSite) -
                 container.request("POST", "start")
 
 
-def _pull(step: Step, projects: Sequence[Project], site: ComposeSite) -> None:
+def _take_news(step: Step, projects: Sequence[Project], site: ComposeSite) -> None:
+    if step is Step.VARIABLE:
+        site.variables.append("REVISION=2")
     if step is Step.TAG:
         for kind in images.KINDS:
             site.pull(images.name(kind, "moving"))
@@ -171,7 +173,7 @@ ROWS = (
     Row("No `restart`, or a container that cannot start again", Reason.DOWN, imitate=_start_stopped),
     Row("A health check", Reason.DOWN),
     Row("The name of a service that is down", Reason.DOWN, allows=_is_name_of_stopped_service),
-    Row("A tag has moved", Reason.DOWN, imitate=_pull),
+    Row("A tag has moved, or a secret or config has changed", Reason.DOWN, imitate=_take_news),
     Row("A new image's files in a volume", Reason.DOWN, allows=_follows_the_image),
     Row("`network_mode: service:NAME`", Reason.DOWN, _follow_owners, _followed_before_its_update),
     Row("A step that has completed", Reason.DATA, allows=_is_step_not_due),

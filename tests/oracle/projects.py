@@ -244,7 +244,7 @@ _DEFINITIONS = {
     },
     "configs": {
         "settings": mapping({"file": "./app.conf"}, name="${COMPOSE_PROJECT_NAME}-conf", labels={"a": "b"}),
-        "settings-inline": mapping({"content": one_of("token=${TOKEN}\n", "setting=${SETTING}\n")}),
+        "settings-inline": mapping({"content": "setting=${SETTING}\n"}),
         "settings-variable": mapping({"environment": "TOKEN"}),
     },
 }
@@ -467,6 +467,8 @@ def projects(draw: st.DrawFn, seed: int) -> Project:
     for service in services.values():
         _drop_conflicts(service)
     for name, service in services.items():
+        if "settings-inline" in str(service.get("configs")):
+            service["labels"] = {"content": "${REVISION:-1}"}  # by which allowed.py has Compose replace it
         service["environment"] = service.get("environment", {}) | {
             "ORACLE": f"{name} {roles[name]} {port_of(seed, name)}",
             "ASK": " ".join(_questions(seed, name, services, roles)),

@@ -45,6 +45,8 @@ class Site:
         self.containers = Containers(lab)
         self.outputs: dict[str, list[str]] = {}
         """By project: each command, and what it printed."""
+        # Debian 13's buildx is too old for this Compose, so both tools use the classic builder.
+        self.variables = ["DOCKER_BUILDKIT=0", "DOCKER_HOST=unix:///run/docker.sock"]
         self._first = lab.members[0]
         self._shared = shared
         self._folder = lab.folder / "projects"
@@ -63,10 +65,8 @@ class Site:
         """Deploy a project from its folder, and return whether the tool reported success."""
         folder = self._shared / project.name
         command = self.command(project)
-        # Debian 13's buildx is too old for this Compose, so both tools use the classic builder.
-        variables = [f"PWD={folder}", "DOCKER_BUILDKIT=0", "DOCKER_HOST=unix:///run/docker.sock"]
         limit = ["timeout", str(COMMAND_SECONDS * timeout_scale())]
-        words = [*limit, "env", "-C", str(folder), *variables, *command]
+        words = [*limit, "env", "-C", str(folder), f"PWD={folder}", *self.variables, *command]
         done = labs.run_on_node(self.lab, self._first.name, words, timeout=2 * COMMAND_SECONDS, text="")
         shown = f"$ {' '.join(command)}\n{done.stdout}{done.stderr}(exit code {done.returncode})"
         self.outputs.setdefault(project.name, []).append(shown)
