@@ -36,8 +36,12 @@ from swarmpy.adapters.nftables.balancer_rules import MARK, MARK_MASK, ReturnPath
 from swarmpy.ports import NetworkError, Return, SandboxTable
 
 _NEW_RULE, _DELETE_RULE, _GET_RULE = 32, 33, 34
-_PRIORITY, _FALLBACK_PRIORITY = 20_000, 32_800
-"""Priorities of our rules: before and after the kernel's rule for the main table."""
+_PRIORITY, _FALLBACK_PRIORITY = 50, 32_800
+"""Priorities of our rules: before and after the kernel's rule for the main table.
+
+The first also precedes those of a VPN client in the container, which would send the replies into its tunnel.
+Gluetun's begin at 98.
+"""
 _GONE = (errno.ENOENT, errno.ESRCH)
 _UDP = 17
 _LOOPBACK = 1
@@ -231,11 +235,7 @@ def _read_routing(family: int) -> tuple[set[_Rule], set[_Hop]]:
                 (attrs.get(22) or b"\0")[0],
                 read_uint(attrs.get(15)),
             )
-            if (
-                reply[0] == family
-                and rule.priority in (_PRIORITY, _FALLBACK_PRIORITY)
-                and rule.table & MARK_MASK == MARK
-            ):
+            if reply[0] == family and rule.table & MARK_MASK == MARK:
                 rules.add(rule)
     hops = {
         _Hop(route.table, route.gateway, route.link, route.source)
