@@ -3,8 +3,11 @@
 import json
 
 import pytest
+import yaml
 
 from tests.e2e.cluster import wait_until
+from tests.e2e.deployer import Deployer
+from tests.e2e.private_labs import new_lab
 from tests.e2e.stacks import BUSYBOX, deploy, get, nodes_of, shell
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(400)]
@@ -12,10 +15,14 @@ pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(400)]
 VPN = """
 trap 'ip route del unreachable $$OUTSIDE; sleep 1; exit 0' TERM
 rm -f /tmp/up; sleep 1; timeout 2 wget -q -O - http://$$OUTSIDE/by-vpn
+for net in $$(ip route | awk '/scope link/ {print $$1}'); do ip rule add to $$net lookup main pref 98; done
+ip route add default dev lo table 100 && ip rule add lookup 100 pref 101 &&
 ip route add unreachable $$OUTSIDE && touch /tmp/up
 sleep 3600 & wait
 """
-"""Like a VPN client, it closes the direct path a moment after its start, and opens it before its exit."""
+"""Like a VPN client, it closes the direct path a moment after its start, and opens it before its exit.
+Like gluetun with WireGuard, it has routing rules that send all but the local subnets into its tunnel.
+"""
 APP = """
 hostname >> /data/index.html; httpd -p 8080 -h /data
 while true; do timeout 2 wget -q -O - http://$$OUTSIDE/by-app 2>/dev/null; sleep 0.1; done
@@ -167,3 +174,67 @@ def test_a_route_of_the_owner_leads_to_the_sharer_through_the_updates_of_both(cl
     finally:
         cluster.engine("rm", "-f", "client", node="m1")
     cluster.swarmpy("stack", "rm", "s")
+
+
+def test_a_deployers_vpn_keeps_its_address_and_its_sharers_through_a_reboot(tmp_path):
+    def on(node):
+        return {"placement": {"constraints": [f"node.hostname=={node}"]}}
+
+    def await_starts(count):
+        """The sharer adds a line to its page at each start."""
+        for client, host in (("s_peer", "10.78.0.2"), ("proxy", "s_vpn")):
+            words = ("exec", client, "timeout", "2", "wget", "-qO-", f"http://{host}:8080")
+            wait_until(
+                lambda words=words: cluster.swarmpy(*words, check=False).stdout.count("\n") == count,
+                90,
+                f"{client} reaches the sharer",
+            )
+        url = f"http://{cluster.lab.node('m1').address}:8080"
+        words = ("timeout", "2", "busybox", "wget", "-qO-", url)
+        wait_until(lambda: cluster.exec_on("c1", *words, check=False).stdout, 15, "the port answers")
+
+    common = {"image": BUSYBOX, "environment": {"OUTSIDE": "10.78.0.9"}, "restart": "unless-stopped"}
+    vpn = {
+        "command": ["sh", "-c", VPN],
+        "cap_add": ["NET_ADMIN"],
+        "healthcheck": {"test": "test -f /tmp/up", "interval": "1s", "start_period": "30s"},
+        "networks": {"lan": {"ipv4_address": "10.78.0.2"}, "proxy": None},
+        "ports": ["8080:8080"],
+    }
+    app = {"command": ["sh", "-c", f"mkdir -p /data; {APP}"], "network_mode": "service:vpn"}
+    services = {
+        "outside": shell(
+            "httpd -f -vv -h /etc & true", deploy=on("m1"), networks={"lan": {"ipv4_address": "10.78.0.9"}}
+        ),
+        "peer": shell("true", deploy=on("m1"), networks=["lan"]),
+        "vpn": common | vpn,
+        "app": common | app | {"stop_grace_period": "2s", "deploy": on("w1")},
+    }
+    networks = {"lan": {"ipam": {"config": [{"subnet": "10.78.0.0/24"}]}}, "proxy": {"external": True}}
+    with new_lab("sharers", workers=1) as cluster:
+        cluster.destructive = True
+        cluster.swarmpy("network", "create", "-d", "overlay", "proxy")
+        cluster.create(
+            "proxy",
+            "--network=proxy",
+            "--constraint=node.hostname==m1",
+            image=BUSYBOX,
+            command=("sleep", "999"),
+        )
+        grants = ("subnet=10.78.0.0/24", "capability=NET_ADMIN", "network=proxy", "port=8080", "managers")
+        deployer = Deployer(cluster, tmp_path, "s", *grants)
+        file = deployer.folder / "compose.yaml"
+        file.write_text(yaml.safe_dump({"services": services, "networks": networks}))
+        deployer.run("stack", "deploy", "--detach=false", "-c", str(file), "s")
+        await_starts(1)
+        before = [container(cluster, name) for name in ("s_vpn", "s_app")]
+
+        cluster.kill("w1", "node")
+        cluster.start("w1", "node")
+        await_starts(2)
+        assert [container(cluster, name) for name in ("s_vpn", "s_app")] == before
+
+        logs = cluster.swarmpy("service", "logs", "s_outside")
+        requests = logs.stdout + logs.stderr
+        assert requests.count("/by-vpn") >= 2, "the direct path was open at each start"
+        assert "/by-app" not in requests

@@ -268,3 +268,32 @@ def test_a_stack_that_was_never_deployed_is_an_open_problem(commits):
     commits.push("services: {web: {image: app}}")
     commits.push("services: [", "failed")
     assert verdict() == "ok"
+
+
+VPN = """services:
+  vpn:
+    image: vpn:1
+    container_name: gluetun
+    dns: [10.9.0.3]
+    networks: {lan: {ipv4_address: 10.9.0.2}}
+    x-routes: ["shop.test,port=8080"]
+  app: {image: "app:1", network_mode: "container:gluetun"}
+  dns: {image: "dns:1", networks: {lan: {ipv4_address: 10.9.0.3}}}
+networks:
+  lan: {ipam: {config: [{subnet: 10.9.0.0/24}]}}
+"""
+
+
+def test_a_preview_has_its_own_subnet_and_joins_its_own_vpn(commits):
+    cart = previews.stack_name("s", "cart")
+    commits.grant("subnet=10.9.0.0/24", "host=shop.test")
+    commits.follow(previews="*", preview_domain="preview.test")
+    commits.push(VPN)
+    assert "does not answer at 10.9.0.2" in commits.build(stack=cart)
+    for stack in ("s", cart):
+        [vpn], [app] = (
+            commits.running(commits.state.service_named(f"{stack}_{key}").id) for key in ("vpn", "app")
+        )
+        assert app.joins == vpn.id
+        assert ("10.9.0.2/24" in str(vpn.networks), "10.9.0.3" in vpn.template) == (stack == "s",) * 2
+    assert "10.9.0." not in str(commits.state.network_named(f"{cart}_lan"))
