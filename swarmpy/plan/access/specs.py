@@ -26,6 +26,7 @@ from swarmpy.plan.access import fields, followed_routes
 from swarmpy.plan.access.fields import Need
 from swarmpy.plan.access.ownership import Owner, specs_of, stack_of
 from swarmpy.plan.admission.api_socket import as_admitted
+from swarmpy.plan.releases.history import latest
 from swarmpy.plan.releases.specs import text_of
 from swarmpy.plan.settings.specs import declared_by, with_values
 from swarmpy.plan.volumes.anonymous import without_names
@@ -159,10 +160,14 @@ def _needs(owner: Owner, spec: ServiceSpec) -> list[Need]:
     for lender in (one for one in lenders if one is not None and stack_of(one) == owner.stack):
         powers = filter(is_powerful, fields.needs(owner, lender.view))
         found += (need._replace(preface=f"to share the volumes of {lender.name}, its ") for need in powers)
+    return [*found, *_joined_needs(owner, spec)]
+
+
+def _joined_needs(owner: Owner, spec: ServiceSpec) -> Iterator[Need]:
     for joined in _joined(owner, spec):
         powers = filter(_passes_to_sharers, fields.needs(owner, joined))
-        found += (need._replace(preface=f"to share the namespaces of {joined.name}, its ") for need in powers)
-    return found
+        preface = f"to share the namespaces of {joined.name}, its "
+        yield from (need._replace(preface=preface) for need in powers)
 
 
 def _joined(owner: Owner, spec: ServiceSpec) -> list[ServiceSpec]:
@@ -179,8 +184,25 @@ def _joined(owner: Owner, spec: ServiceSpec) -> list[ServiceSpec]:
             ]
         for service in sorted(filter(None, others), key=lambda one: one.name):
             if stack_of(service) == owner.stack and service.name != spec.name:
-                found += [one for one in (service.view, service.requested.view) if one not in found]
+                found += [one for one in _possible_specs(state, service) if one not in found]
     return found[1:]
+
+
+def _possible_specs(state: ClusterState, service: Service) -> list[ServiceSpec]:
+    """Return what the service runs, or may come to run without a command that is checked."""
+    live = (task for task in state.tasks_of(service.id) if task.status.state not in TERMINAL)
+    previous = [service_view(service.previous_spec)] if _may_roll_back(state, service) else []
+    return [*specs_of(service), *_running_specs(service, live), *previous]
+
+
+def _may_roll_back(state: ClusterState, service: Service) -> bool:
+    """Return whether the update can still fail. A verdict on its stack's routes can fail a completed one."""
+    update = service.update
+    if update is None or not service.previous_spec:
+        return False
+    release = latest(state, stack_of(service))
+    is_judged = release is not None and release.awaits_verdict and release.created_at <= update.started_at
+    return is_judged or update.state in ("updating", "paused")
 
 
 def _shared(spec: ServiceSpec) -> Shared:
@@ -290,7 +312,11 @@ def check_task_access(state: ClusterState, user: User, task: Task) -> None:
 
 def _powers(owner: Owner, service: Service, tasks: Iterable[Task]) -> list[Need]:
     """Return the powerful settings without a grant in the service, and in tasks that may be older than it."""
-    templates = {task.template: without_names(task.view) for task in tasks}.values()
-    running = (ServiceSpec(name=service.name, task_template=template) for template in templates)
-    needed = (need for spec in (*running, *specs_of(service)) for need in fields.needs(owner, spec))
+    specs = (*_running_specs(service, tasks), *specs_of(service))
+    needed = (need for spec in specs for need in (*fields.needs(owner, spec), *_joined_needs(owner, spec)))
     return [need for need in needed if is_powerful(need)]
+
+
+def _running_specs(service: Service, tasks: Iterable[Task]) -> list[ServiceSpec]:
+    templates = {task.template: without_names(task.view) for task in tasks}.values()
+    return [ServiceSpec(name=service.name, task_template=template) for template in templates]
