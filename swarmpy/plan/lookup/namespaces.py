@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from swarmpy.model.labels import NAMESPACE_LABEL
-from swarmpy.model.labels.namespaces import Shared, shared_by
+from swarmpy.model.labels.namespaces import NETWORK, Shared, shared_by
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import TaskTemplate
@@ -13,6 +13,13 @@ from swarmpy.state.cluster_state import ClusterState
 def shared_in(template: TaskTemplate) -> Shared:
     """Return the namespaces that tasks with this template join."""
     return shared_by(template.container.labels)
+
+
+def bypassed_owner(present: TaskTemplate, other: TaskTemplate) -> str:
+    """Return the name of the service whose network `present` uses, if `other` has a network of its own."""
+    shared = shared_in(present)
+    leaves = NETWORK in shared.namespaces and NETWORK not in shared_in(other).namespaces
+    return shared.owner if leaves else ""
 
 
 def _in_stack_of(service: Service | None, other: Service | None) -> Service | None:

@@ -11,13 +11,12 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.images import repository_of
 from swarmpy.model.kinds import REGISTRY, template_references
 from swarmpy.model.labels import BUILT_LABEL, NAMESPACE_LABEL, dependencies
-from swarmpy.model.labels.namespaces import NETWORK
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Checkpoint, Release, Service, Task, UpdateStatus
 from swarmpy.model.specs import Mount, UpdateConfig, service_view
 from swarmpy.model.status_text import MESSAGE_MAY_HAVE_MIGRATED, MESSAGE_ROLLED_BACK
 from swarmpy.plan.allocator import ports
-from swarmpy.plan.lookup.namespaces import shared_in
+from swarmpy.plan.lookup.namespaces import bypassed_owner
 from swarmpy.plan.lookup.needs import affects_routes, routed_in_front
 from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
@@ -245,9 +244,8 @@ def _roll_back(now: int, state: ClusterState, service: Service, message: str) ->
     if not service.previous_spec:
         raise FailedPrecondition("there is no previous spec")
     spec = service_view(service.previous_spec)
-    shared = shared_in(service.view.task_template)
-    if NETWORK in shared.namespaces and NETWORK not in shared_in(spec.task_template).namespaces:
-        raise FailedPrecondition(f"the previous version would send past {shared.owner}")
+    if owner := bypassed_owner(service.view.task_template, spec.task_template):
+        raise FailedPrecondition(f"the previous version would send past {owner}")
     for name, key in template_references(spec.task_template):
         item = state.object(name, key)
         if item is None or REGISTRY[name].removed(item):

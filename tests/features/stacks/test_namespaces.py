@@ -16,11 +16,12 @@ from swarmpy.model.specs import service_view
 from swarmpy.model.status_text import MESSAGE_LEFT_NAMESPACES
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan import levels
-from swarmpy.plan.access.specs import check_service
+from swarmpy.plan.access.specs import check_service, check_task_access
 from swarmpy.plan.lookup.needs import routed_in_front
 from swarmpy.plan.rebalance.obstacles import tied_to_nodes
 from swarmpy.state.changes import Put
-from tests.features.stacks.harness import FileHarness
+from tests.features.stacks.harness import FileHarness, service
+from tests.features.stacks.release_harness import Releases
 
 DEPLOYER = User(id="ci", name="ci", role="deployer", stacks=("s",))
 APP = {"network_mode": "service:vpn"}
@@ -333,6 +334,36 @@ def test_a_failed_update_does_not_return_to_the_default_network(h):
     assert h.together("app")
 
 
+def member(name, version, owner="", labels=None):
+    container = {"Image": f"app:{version}", "Labels": {LABEL: f"{owner}:network"} if owner else {}}
+    return service(name, container=container, networks=["none"] if owner else [], labels=labels)
+
+
+@pytest.mark.parametrize("labels", [None, {"io.swarmpy.compose": "true"}])
+@pytest.mark.parametrize("web", [1, "crash"])
+def test_only_a_rollback_that_names_its_release_takes_a_service_out_of_its_vpn(web, labels):
+    h = Releases()
+    h.put(Put(replace(h.state.cluster, feature_level=levels.FEATURE_LEVEL)))
+    h.deploy(member("web", 1, labels=labels), member("app", 1, labels=labels))
+    app = member("app", "crash" if web == 1 else 2, "vpn", labels)
+    h.deploy(member("web", web, labels=labels), app, member("vpn", 1, labels=labels), atomic=True)
+    assert h.states == ["succeeded", "failed", *(["succeeded"] if web == "crash" else [])]
+    assert "app would send past vpn" in h.releases[1].reason
+    assert LABEL in h.state.service_named("app").spec
+    assert h.images("web") == h.images("vpn") == {"app:1"}
+
+    with pytest.raises(ClusterError, match=r"app would send past vpn.*rollback --to 1 s"):
+        h.roll_back()
+    if labels:
+        assert "it no longer sends through vpn" in [text for step in h.roll_back(1) for text in step.warnings]
+    else:  # Docker's CLI might have sent those specs
+        with pytest.raises(deploy.StackError, match="--container-label-rm"):
+            h.roll_back(1)
+        h.change(service("app", networks=["none"]))
+        h.roll_back(1)
+    assert (h.images("app"), h.state.service_named("vpn")) == ({"app:1"}, None)
+
+
 def test_it_waits_for_the_upgrade(h):
     h.put(Put(replace(h.state.cluster, feature_level=levels.PREVIOUS_LEVEL)))
     with pytest.raises(deploy.StackError, match="shared namespaces need swarmpy"):
@@ -349,6 +380,27 @@ def test_a_deployer_shares_only_what_its_stack_is_granted(h):
         h.up(vpn=vpn)
         with pytest.raises(deploy.StackError, match=f"(?s)to share the namespaces of s_vpn.*{grant}"):
             h.up(DEPLOYER, vpn=vpn, new=APP)
+
+
+def test_a_deployer_cannot_enter_the_sharer_of_a_powerful_owner(h):
+    h.up(vpn={"network_mode": "host"}, app=APP, plain={}, other={"network_mode": "service:plain"})
+    check_task_access(h.state, DEPLOYER, h.task("other"))
+    with pytest.raises(ClusterError, match=r"to share the namespaces of s_vpn.*network=host"):
+        check_task_access(h.state, DEPLOYER, h.task("app"))
+
+
+@pytest.mark.parametrize("monitor", ["1s", "1h"])
+def test_an_owners_powers_count_until_it_can_no_longer_return_to_them(h, monitor):
+    vpn = {"deploy": {"update_config": {"failure_action": "rollback", "monitor": monitor}}}
+    h.up(vpn=vpn | {"network_mode": "host"})
+    h.up(DEPLOYER, vpn=vpn)
+    if monitor == "1h":
+        with pytest.raises(deploy.StackError, match="network=host"):
+            h.up(DEPLOYER, vpn=vpn, app=APP)
+        h.advance(3600)
+        h.settle()
+    h.up(DEPLOYER, vpn=vpn, app=APP)
+    assert h.together("app")
 
 
 def test_a_deployer_cannot_change_an_owner_to_read_a_powerful_sharers_processes(h):

@@ -228,6 +228,8 @@ def wait_atomic(client: Client, name: str, number: int, log: WarningLog, *, quie
             f", except for {', '.join(left_out)}: if the older image can still read its data, run "
             f"'swarmpy stack rollback --to {following['restores']} {name}'"
         )
+    for sharer, owner in following.get("left_joined", {}).items():
+        outcome += f"; {sharer} stays in the network of {owner}, and both keep their new version"
     raise CommandError(outcome)
 
 

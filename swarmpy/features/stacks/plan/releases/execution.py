@@ -158,6 +158,12 @@ def _fail(ledger: Ledger, release: Release, admit: AdmitStep, verdict: release_o
     if kept:
         reason = f"{failed.reason}; the rollback leaves out {', '.join(kept)}, whose data may be migrated"
         failed = ledger.put(replace(failed, reason=reason))
+    if bypassing := rollback.bypasses(ledger.state, target):
+        reason = f"{failed.reason}; {rollback.describe_bypasses(bypassing)}, so these are not rolled back"
+        failed = ledger.put(replace(failed, reason=reason))
+        kept += [*bypassing, *bypassing.values()]
+        if set(kept).issuperset(release.changed):
+            return
     attempt = Ledger(ledger.now, ledger.state)
     try:
         key = ledger.new_id(release.stack, release.number + 1)

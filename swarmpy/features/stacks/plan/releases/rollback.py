@@ -19,7 +19,9 @@ from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.admission.network import without_removed
 from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.declaration import AdmitStep
+from swarmpy.plan.lookup.namespaces import bypassed_owner
 from swarmpy.plan.lookup.stacks import is_followed, owned
+from swarmpy.plan.orchestrator.namespaces import is_sharer
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.releases.data import is_unscheduled_job
 from swarmpy.plan.settings.specs import comparable, without_settings
@@ -38,6 +40,36 @@ def choose_target(
         if not history.specs_of(state, target):
             raise FailedPrecondition(f"release {number} has no services on record: choose another one")
         return target
+    target = _implied_target(state, current, run_jobs=run_jobs)
+    if bypassing := bypasses(state, target):
+        raise FailedPrecondition(
+            f"in release {target.number}, {describe_bypasses(bypassing)}: if that is meant, run 'swarmpy "
+            f"stack rollback --to {target.number} {stack}'"
+        )
+    return target
+
+
+def bypasses(state: ClusterState, target: Release) -> dict[str, str]:
+    """Return the services that use another's network, as a VPN's, and have their own in `target`.
+
+    Each one's name maps to the other's. Only a person who names that release takes them out of it.
+    """
+    found = {}
+    for name, kept in sorted(history.specs_of(state, target).items()):
+        service = state.service_named(name)
+        if service is not None and is_sharer(service):
+            earlier = service_view(specs.text_of(kept)).task_template
+            found[name] = bypassed_owner(service.view.task_template, earlier)
+    return {name: owner for name, owner in found.items() if owner}
+
+
+def describe_bypasses(bypassing: Mapping[str, str]) -> str:
+    """Return a phrase such as "app would send past vpn"."""
+    return f"{', '.join(bypassing)} would send past {', '.join(sorted(set(bypassing.values())))}"
+
+
+def _implied_target(state: ClusterState, current: Release, *, run_jobs: bool) -> Release:
+    stack = current.stack
     if current.restores and current.state == "running":  # repeating the command would undo it
         raise FailedPrecondition(
             f"stack {stack} is being rolled back to release {current.restores}: wait for that, or name "
@@ -179,7 +211,7 @@ def plan(
     for service in owned(state, SERVICE, target.stack):
         if service.name in target.held and service.name not in kept and service.awaits_start:
             draft.add(Step("service", service.name, "keep", service.id))
-        elif service.name not in kept:
+        elif service.name not in kept and service.name not in leave:
             _remove(draft, service, run_jobs=run_jobs)
     draft.stage += 1
     for name, network in history.specs_of(state, target, "network").items():
@@ -195,7 +227,8 @@ def plan(
             draft.add(Step("service", name, "keep", job.id if job else "", notes=(note,)))
     untouched = {name.lower() for name in (*skipped, *leave)}
     steps = [_finish(state, step, restored.get(step.name, ""), untouched) for step in draft.steps]
-    return [_with_warning(step, warnings) for step in steps]
+    bypassing = {name: f"it no longer sends through {one}" for name, one in bypasses(state, target).items()}
+    return [_with_warning(_with_warning(step, warnings), bypassing) for step in steps]
 
 
 def _with_warning(step: Step, warnings: Mapping[str, str]) -> Step:
