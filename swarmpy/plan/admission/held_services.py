@@ -47,7 +47,7 @@ def hold_notes(now: int, state: ClusterState, service: Service) -> Iterator[str]
     if service.held is None:
         goals = [conditions.describe(*item) for item in conditions.conditions_of(service).items()]
         if goals:
-            yield f"an update that replaces tasks waits for {', '.join(goals)}"
+            yield f"before it replaces tasks, each update waits for {', '.join(goals)}"
         return
     subject = "first start" if service.awaits_start else "update"
     yield from (f"{subject} held: {wait.reason}" for wait in _waits(now, state, service))

@@ -68,6 +68,13 @@ async def test_grants_are_checked_before_the_build_and_a_local_name_needs_none(t
     assert "grant add shop push=acme/b\n" in output
 
 
+async def test_a_route_from_a_flag_is_not_blamed_on_the_file(team: Team) -> None:
+    (path := team.directory / "compose.yaml").write_text("services: {a: {image: a}}")
+    route = "--route=a=a.test,port=80"
+    _, output = await team.run("swarmpy", team.ci, "stack", "deploy", route, "-c", str(path), "shop")
+    assert "`--route` needs the grant" in output
+
+
 async def test_a_long_list_names_its_limit(team: Team) -> None:
     _, output = await team.deploy_file(
         "swarmpy", team.ci, "services: {a: {image: a, ports: ['101-145:101-145']}}"

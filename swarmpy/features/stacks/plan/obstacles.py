@@ -57,7 +57,7 @@ class Obstacles:
                 return (
                     f"`{written}` (line {line})" if own.startswith(f"{file}:") else f"`{written}` ({where})"
                 )
-        return f"`{key}`"
+        return "`--route`" if key == "x-routes" else f"`{key}`"
 
     def _is_known(self, text: str) -> bool:
         return not (self.has_stand_ins and stand_ins.occurs_in(text))
