@@ -42,8 +42,12 @@ class Sockets(Protocol):
         any Unix socket listens on a path. Return None if the namespace cannot be read.
         """
 
-    async def owns_listener(self, pid: int) -> bool:
-        """Return whether the process's container has a TCP listener. Others may share its namespace."""
+    async def is_server(self, pid: int, *, shares_network: bool) -> bool:
+        """Return whether the process's container listens on a TCP port, a fixed UDP port or a socket file.
+
+        In a network namespace of its own, the loopback does not count. In one that it shares with the host or
+        with other containers, only the sockets of its own processes do.
+        """
 
     async def activity(self, pid: int) -> Activity | None:
         """Return the totals of the process and its descendants, or None if they cannot be read."""

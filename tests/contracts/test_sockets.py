@@ -144,14 +144,41 @@ def test_a_container_owns_only_its_own_listeners(world: str) -> None:
         sharer = Program(joins=one.pid) if isinstance(one, Program) else other
         try:
             one.opens(80)
-            assert [await seen.owns_listener(item.pid) for item in (one, sharer)] == [True, False]
+            assert [await seen.is_server(item.pid, shares_network=True) for item in (one, sharer)] == [
+                True,
+                False,
+            ]
             sharer.opens(81)
-            assert await seen.owns_listener(sharer.pid)
+            assert await seen.is_server(sharer.pid, shares_network=True)
         finally:
             sharer.end()
-        assert not await seen.owns_listener(sharer.pid)
+        assert not await seen.is_server(sharer.pid, shares_network=True)
 
     run_scenario(world, scenario)
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(
+    ("command", "alone", "shared"),
+    [
+        ("listen 0.0.0.0 40000", True, True),
+        ("listen 127.0.0.1 80", False, True),
+        ("udp 0.0.0.0 53", True, True),
+        ("udp 127.0.0.11 53", False, True),
+        ("udp 0.0.0.0 0", False, False),
+        ("unix FOLDER/a 0", True, True),
+        ("unix @abstract 0", False, False),
+    ],
+)
+def test_which_sockets_make_a_server(command: str, *, alone: bool, shared: bool, tmp_path) -> None:
+    async def scenario(seen: Sockets, one: Any_, other: Any_) -> None:
+        assert isinstance(one, Program)
+        one.does(command.replace("FOLDER", str(tmp_path)))
+        assert await seen.is_server(one.pid, shares_network=False) == alone
+        assert await seen.is_server(one.pid, shares_network=True) == shared
+        assert not await seen.is_server(other.pid, shares_network=False)
+
+    run_scenario("real", scenario)
 
 
 @pytest.mark.parametrize("world", [pytest.param("real", marks=pytest.mark.root), "simulated"])

@@ -24,7 +24,10 @@ from swarmpy.model.streams.activity import Activity
 from swarmpy.ports import HostSocket, NetworkError
 
 TABLES = ("tcp", "tcp6")
-_LISTEN = b"0A"
+_UDP_TABLES = ("udp", "udp6")
+_LISTEN, _UNCONNECTED = b"0A", b"07"
+_FIRST_EPHEMERAL_PORT = 32768
+"""Linux's default. A UDP socket on such a port is taken for a client's."""
 _UNIX_LISTENER = re.compile(rb"\w+: \w+ \w+ 00010000 \w+ \w+ +\d+ [^@]")
 """A line of /proc/PID/net/unix with the flag __SO_ACCEPTCON. No other container reaches an abstract name."""
 _RESOURCE_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
@@ -54,10 +57,10 @@ class ProcSockets:
         except OSError:
             return None
 
-    async def owns_listener(self, pid: int) -> bool:
-        """See `Sockets.owns_listener`."""
+    async def is_server(self, pid: int, *, shares_network: bool) -> bool:
+        """See `Sockets.is_server`."""
         try:
-            return await asyncio.to_thread(_owns_listener, pid)
+            return await asyncio.to_thread(_is_server, pid, shares_network=shares_network)
         except OSError:
             return False
 
@@ -128,20 +131,41 @@ def _count_listeners(pid: int) -> int:
         return len(ports) + int(any(map(_UNIX_LISTENER.match, lines)))
 
 
-def _owns_listener(pid: int) -> bool:
+def _is_server(pid: int, *, shares_network: bool) -> bool:
     """A container's processes are those in its mount namespace. Raises OSError."""
-    listeners: set[str] = set()
-    for table in TABLES:
-        with suppress(FileNotFoundError), open(f"/proc/{pid}/net/{table}", "rb") as lines:
-            next(lines, b"")  # header line
-            rows = takewhile(lambda row: row[3] == _LISTEN, map(bytes.split, lines))
-            listeners.update(f"socket:[{int(row[9])}]" for row in rows)
+    inodes = [inode for address, inode in _server_sockets(pid) if shares_network or not address.is_loopback]
+    with open(f"/proc/{pid}/net/unix", "rb") as lines:
+        inodes += (int(line.split()[6]) for line in lines if _UNIX_LISTENER.match(line))
+    if not (inodes and shares_network):
+        return bool(inodes)
+    listeners = {f"socket:[{inode}]" for inode in inodes}
     mounts = os.readlink(f"/proc/{pid}/ns/mnt")
     for other in map(int, filter(str.isdecimal, os.listdir("/proc"))):
         with suppress(FileNotFoundError, ProcessLookupError, PermissionError):  # it exited, or is hidden
             if os.readlink(f"/proc/{other}/ns/mnt") == mounts and listeners & host_usage.descriptors(other):
                 return True
     return False
+
+
+def _server_sockets(pid: int) -> Iterator[tuple[IPv4Address | IPv6Address, int]]:
+    """Return the address and inode of each TCP listener and UDP server in the process's namespace."""
+    rows: list[list[bytes]] = []
+    for table in TABLES:  # listeners come first
+        rows += takewhile(lambda row: row[3] == _LISTEN, _rows(pid, table))
+    for table in _UDP_TABLES:
+        rows += filter(_is_udp_server, _rows(pid, table))
+    return ((_parse_address(row[1].partition(b":")[0]), int(row[9])) for row in rows)
+
+
+def _is_udp_server(row: list[bytes]) -> bool:
+    return row[3] == _UNCONNECTED and int(row[1].partition(b":")[2], 16) < _FIRST_EPHEMERAL_PORT
+
+
+def _rows(pid: int, table: str) -> Iterator[list[bytes]]:
+    """Yield the fields of each socket in a table. A host without IPv6 lacks some tables."""
+    with suppress(FileNotFoundError), open(f"/proc/{pid}/net/{table}", "rb") as lines:
+        next(lines, b"")  # header line
+        yield from map(bytes.split, lines)
 
 
 def _bound_addresses(pid: int, port: int) -> list[IPv4Address | IPv6Address]:

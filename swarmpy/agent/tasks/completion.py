@@ -7,14 +7,13 @@ to be the end of its work.
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from math import inf
 
 from msgspec.structs import replace
 
 from swarmpy.model.labels.namespaces import NETWORK, shared_by
 from swarmpy.model.lifecycle import TERMINAL
-from swarmpy.model.specs import SECOND, TaskTemplate, template_view
+from swarmpy.model.specs import SECOND, template_view
 from swarmpy.plan.agent.tasks.model import Container, LocalTask
 from swarmpy.ports import NodeClock, Sockets
 
@@ -94,23 +93,18 @@ class CompletionMonitor:
 
     async def _await_listener(self, local: LocalTask, age: float) -> None:
         template = template_view(local.assigned.template)
-        while not await self._listens(self._container_of(local.id), template):
+        on_host = any(one.target == "host" for one in template.networks)
+        shares_network = on_host or NETWORK in shared_by(template.container.labels).namespaces
+        while not await self._listens(self._container_of(local.id), shares_network=shares_network):
             interval = min(max(MIN_INTERVAL, age * INTERVAL_SHARE), MAX_INTERVAL)
             await asyncio.sleep(interval)
             age += interval
         self._wake()
 
-    async def _listens(self, container: Container | None, template: TaskTemplate) -> bool:
+    async def _listens(self, container: Container | None, *, shares_network: bool) -> bool:
         if container is None or not container.alive:
             return False
-        if NETWORK in shared_by(template.container.labels).namespaces:
-            return await self._sockets.owns_listener(container.pid)
-        if all(one.target != "host" for one in template.networks):
-            return bool(await self._sockets.count_listeners(container.pid))
-        with suppress(OSError):  # the next check tries again
-            found = await self._sockets.host_sockets()
-            return any(one.protocol == "tcp" and one.container_id == container.id for one in found)
-        return False
+        return await self._sockets.is_server(container.pid, shares_network=shares_network)
 
 
 def _may_complete(local: LocalTask | None) -> bool:

@@ -52,8 +52,9 @@ class SimSockets:
                 return sum(self.daemon.loop.now >= at for at in times)
         return None
 
-    async def owns_listener(self, pid: int) -> bool:
+    async def is_server(self, pid: int, *, shares_network: bool) -> bool:
         """Every simulated container has its own listeners."""
+        del shares_network
         return bool(await self.count_listeners(pid))
 
     async def activity(self, pid: int) -> Activity | None:

@@ -1,12 +1,13 @@
 """Which exits an agent reports as those of a task that has done its work."""
 
 import asyncio
+import json
 
 import pytest
 from msgspec.structs import replace
 
 from swarmpy.agent.tasks import completion
-from swarmpy.ports import HostSocket
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.sim.fakes.containers import Behaviour
 from swarmpy.sim.fakes.sockets import SimSockets
 from tests.agent.rig import AgentRig, make_task
@@ -98,15 +99,28 @@ def test_a_running_task_is_watched_once_its_service_gains_the_label():
     assert outcome(20, (0, 0), label, may_complete=False) == (False, True)
 
 
-@pytest.mark.parametrize("is_its_own", [False, True])
-def test_on_the_host_network_only_its_own_listeners_count(monkeypatch, is_its_own):
-    async def listen(rig):
-        owner = rig.containers_of("t1")[0].id if is_its_own else ""
+def test_a_server_is_found_although_the_update_with_the_label_stops_it():
+    rig = AgentRig()
+    rig.dockerd.behaviours["web:1"] = Behaviour(listen_delay=(0, 0))
 
-        async def host_sockets(_self):
-            return [HostSocket("tcp", "::", 22, "sshd", owner)]
+    async def scenario():
+        task = make_task("t1", image="web:1")
+        await rig.leader.assign(task)
+        await rig.boot()
+        await rig.wait_for_state("t1", "running")
+        await asyncio.sleep(600)
+        await rig.leader.assign(replace(task, may_complete=True, desired=TaskState.SHUTDOWN))
+        await rig.wait_for_state("t1", "shutdown")
 
-        monkeypatch.setattr(SimSockets, "host_sockets", host_sockets)
+    rig.run(scenario)
+    assert rig.leader.statuses["t1"].has_listened
 
-    template = '{"ContainerSpec": {"Image": "seed:1"}, "Networks": [{"Target": "host"}]}'
-    assert outcome(20, (0, 0), listen, template=template) == (not is_its_own, is_its_own)
+
+@pytest.mark.parametrize("networks", [[], [{"Target": "host"}]])
+def test_on_the_host_network_only_its_own_listeners_count(monkeypatch, networks):
+    async def only_another_program_listens(_self, _pid, *, shares_network):
+        return not shares_network
+
+    monkeypatch.setattr(SimSockets, "is_server", only_another_program_listens)
+    template = json.dumps({"ContainerSpec": {"Image": "seed:1"}, "Networks": networks})
+    assert outcome(20, template=template) == (bool(networks), not networks)
