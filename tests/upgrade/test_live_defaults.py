@@ -75,6 +75,7 @@ def test_an_upgrade_from_0_8_0_and_the_unchanged_files_restart_nothing(site):
     wait_until(lambda: statuses(site, "/.env") == {"404"}, 60, "the routes hide dotfiles")
     assert (statuses(site, "/.git/config"), statuses(site, "/")) == ({"404"}, {"200"})
 
+    site.run(*earlier_defaults.deployment(lab.folder, "ours"))  # adds the labels of a Compose service
     assert "is up to date" in site.run(*earlier_defaults.deployment(lab.folder, "ours"))
     cluster.docker(*earlier_defaults.deployment(lab.folder, "theirs"))
     site.ended("pushed", site.project.push("Second", {"README": "unused"}), "succeeded")
@@ -84,7 +85,7 @@ def test_an_upgrade_from_0_8_0_and_the_unchanged_files_restart_nothing(site):
         assert len(listed) == 3, listed
     assert containers(cluster) == before
 
-    site.run("stack", "rollback", "ours")
+    site.run("stack", "rollback", "--to", "1", "ours")
     wait_until(lambda: not cluster.stopping_count("ours_watch"), 60, "the old task has stopped")
     assert containers(cluster)["ours"] != before["ours"]
     check_behaviour(site, "ours")

@@ -3,6 +3,7 @@ dashboard, snapshots, its history and WireGuard.
 """
 
 import os
+from functools import partial
 
 import pytest
 
@@ -114,8 +115,11 @@ def test_the_features_work_during_an_upgrade_and_after_it(lab, old, hook):
 
         as_deployer(old, "stack", "promote", "shop")
         wait_until(lambda: new_answers(cluster, "w1") == 40, 30, "the canary is promoted")
-        again = cluster.swarmpy("stack", "deploy", "-c", "-", "shop", stdin=release.SHOP % WEB_2, seconds=120)
-        assert "up to date" in again.stdout
+        deploy = partial(cluster.swarmpy, "stack", "deploy", "-c", "-", "shop", stdin=release.SHOP % WEB_2)
+        promoted = {task["ID"] for task in cluster.tasks("shop_web")}
+        deploy(seconds=120)  # adds the labels of a Compose service
+        assert "up to date" in deploy(seconds=120).stdout
+        assert {task["ID"] for task in cluster.tasks("shop_web")} == promoted
         as_deployer(cluster, "stack", "rollback", "--to", "1", "shop")
         wait_until(lambda: new_answers(cluster, "w1") == 0, 30, "the first release is back")
     load.assert_no_failures(min_requests=100)
