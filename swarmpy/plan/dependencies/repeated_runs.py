@@ -15,7 +15,12 @@ def awaits_current_run(state: ClusterState, job: Service, spec: str) -> bool:
     """Return whether the update of `job` to `spec` only repeats a run that has begun and not ended."""
     if not job.view.is_job or job.runs is not None or not is_from_compose(service_view(spec).labels):
         return False
-    return spec_parts(spec) == spec_parts(job.spec) and any(
+    return spec_parts(spec) == spec_parts(job.spec) and is_running(state, job)
+
+
+def is_running(state: ClusterState, job: Service) -> bool:
+    """Return whether a run of the job has begun and not ended."""
+    return any(
         task.desired is TaskState.RUNNING and task.status.state in (TaskState.STARTING, TaskState.RUNNING)
         for task in state.tasks_of(job.id)
     )

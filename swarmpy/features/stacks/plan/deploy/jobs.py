@@ -20,6 +20,8 @@ from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.admission import image_references
 from swarmpy.plan.admission.service import normalise
+from swarmpy.plan.dependencies.repeated_runs import is_running
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.orchestrator.progress import has_exhausted_restarts
 from swarmpy.plan.releases.data import is_undone
 from swarmpy.state.cluster_state import ClusterState
@@ -41,10 +43,15 @@ def due_steps(state: ClusterState, stack: Stack) -> dict[str, str]:
                 due[name] = f"it runs in each deployment, because it mounts {folder} from a node"
     for name, text in texts.items():
         if awaited[name] and _gets_new_image(state, text):
+            event = "gets a new image" if state.service_named(name) else "is new"
             chain = list(awaited[name])
             for job in chain:
                 chain += [other for other in awaited.get(job, ()) if other not in chain]
-                due.setdefault(job, f"it runs again, because {service_view(text).name} gets a new image")
+                due.setdefault(job, f"it runs again, because {service_view(text).name} {event}")
+    if not gate_is_open(state):  # the new run could not wait for one in progress, and would stop it
+        deployed = filter(None, map(state.service_named, due))
+        running = {job.name.lower() for job in deployed if is_running(state, job)}
+        return {name: why for name, why in due.items() if name not in running}
     return due
 
 
