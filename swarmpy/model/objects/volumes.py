@@ -172,6 +172,8 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """Set if only an image declares it; see plan/volumes/kept.py."""
     last_restore: PastRestore | None = None
     folder: FolderContent | None = None
+    last_images: dict[str, str] = {}
+    """By name, the images that its users had when they were removed; see plan/volumes/last_images.py."""
 
 
 BindContent = Literal["unknown", "empty", "filled", "network", "special"]
@@ -194,3 +196,5 @@ class BindSource(Object, frozen=True, kw_only=True, tag="bind-source"):
     """The ID of the last `VolumeRestore` that filled it."""
     last_restore: PastRestore | None = None
     folder: FolderContent | None = None
+    last_images: dict[str, str] = {}
+    """By name, the images that its users had when they were removed; see plan/volumes/last_images.py."""

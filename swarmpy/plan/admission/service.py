@@ -53,7 +53,7 @@ from swarmpy.plan.orchestrator.probe_history import has_regressed
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
 from swarmpy.plan.orchestrator.update_failures import PAUSED, is_updating, note_rollback
 from swarmpy.plan.releases import history
-from swarmpy.plan.volumes import affinity
+from swarmpy.plan.volumes import affinity, last_images
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.plan.admission.http_routes import check_service
@@ -337,7 +337,8 @@ def _kept_pause(service: Service, spec: str) -> UpdateStatus | None:
 def remove(now: int, state: ClusterState, command: RemoveService) -> Admitted:
     """Admit DELETE /services/{id}. The planners remove the tasks. Raises NotFound."""
     service = _require_service(state, command.service)
-    return [Delete("service", service.id, "service remove")], Result(id=service.id)
+    removal = Delete("service", service.id, "service remove")
+    return [removal, *last_images.remember(state, service)], Result(id=service.id)
 
 
 def normalise(raw: dict[str, Any], fallback_name: str = "") -> dict[str, Any]:

@@ -129,6 +129,45 @@ def an_only_replica_fails_over_without_its_registry(site: Site, limit: Path, tmp
     assert site.run("exec", "site", "cat", "/proof") == "site"
 
 
+STEPS = f"""\
+x-counted: &counted {{image: "{WEB_1}", volumes: ["runs:/runs"]}}
+services:
+  db: {{image: "registry:5000/postgres", stop_signal: SIGKILL, volumes: ["data:/var/lib/postgresql"]}}
+  worker:
+    build: .
+    command: sleep 600
+    stop_signal: SIGKILL
+    volumes: ["runs:/runs:ro"]
+    depends_on: {{migrate: {{condition: service_completed_successfully}}}}
+  migrate: {{<<: *counted, command: [sh, -c, "echo run >>/runs/migrate"]}}
+  seed: {{<<: *counted, command: [sh, -c, "echo run >>/runs/seed"]}}
+volumes: {{data: {{}}, runs: {{}}}}
+"""
+WORKER = f"FROM {WEB_1}\nHEALTHCHECK --interval=1s --retries=1 CMD false\nENV VERSION=%s\n"
+
+
+def test_commits_run_the_steps_that_are_due_and_leave_the_database(site: SharedSite, tmp_path: Path) -> None:
+    def observed() -> list[str]:
+        runs = site.run("exec", "steps_worker", "grep", "-c", "run", "/runs/migrate", "/runs/seed")
+        return [*runs.split(), site.run("exec", "steps_db", "cat", "/proof")]
+
+    publish(site, tmp_path, "postgres", "17")
+    site.project.push("First", {"compose.yaml": STEPS, "Dockerfile": WORKER % 1})
+    site.follow("steps")
+    publish(site, tmp_path, "postgres", "18")
+    log = site.ended("steps", site.project.push("Second", {"Dockerfile": WORKER % 2}), "succeeded")
+    assert "because steps_worker gets a new image" in log
+    assert observed() == ["/runs/migrate:2", "/runs/seed:1", "17"]
+    assert "never passed its image's" in " ".join(
+        site.cluster.swarmpy("explain", "steps_worker", check=False).stdout.split()
+    )
+
+    site.run("stack", "unfollow", "steps")
+    site.run("stack", "rm", "steps")
+    site.follow("steps")
+    assert observed() == ["/runs/migrate:3", "/runs/seed:2", "17"]
+
+
 @pytest.mark.destructive
 def test_commits_and_failovers_outlast_a_registry(
     site: SharedSite, limit: Path, tmp_path: Path, subtests: pytest.Subtests

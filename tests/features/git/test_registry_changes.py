@@ -6,6 +6,7 @@ import pytest
 
 from swarmpy.features.git.plan import status
 from swarmpy.features.git.port import TagLookup
+from swarmpy.model.commands import RemoveService
 from swarmpy.model.errors import Unavailable
 from swarmpy.ports import RateLimitError
 from swarmpy.sim.fakes.git import SimGit
@@ -83,6 +84,16 @@ def test_who_keeps_its_digest(commits, registry, text, expected):
     assert digest(commits) == expected
     assert ("now has a newer one" in output) == (expected == OLD)
     assert (commits.running(before[0].service_id)[0].id == before[0].id) == (expected == OLD)
+
+
+@pytest.mark.parametrize("keys", [DATA, 'volumes: ["/data"]'])
+def test_a_database_that_is_removed_and_comes_back_keeps_its_digest(commits, registry, keys):
+    commits.push(project(keys))
+    commits.submit(RemoveService(service=commits.state.service_named("s_db").id))
+    commits.settle()
+    registry.digest = NEW
+    assert "now has a newer one" in commits.push(project(keys) + "# changed\n")
+    assert digest(commits) == OLD
 
 
 ROUTED = 'x-routes: ["shop.test,port=80"]'

@@ -3,17 +3,21 @@
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy import compose
 from swarmpy.features.stacks.plan.deploy import OptionalKeys, Stack
 from swarmpy.features.stacks.plan.releases import rollback
 from swarmpy.model import decoding
-from swarmpy.model.commands import RestartService
+from swarmpy.model.commands import RemoveService, RestartService
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan.admission import release_data
 from swarmpy.plan.admission.held_services import hold_status
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.releases import data
+from swarmpy.plan.volumes import last_images
+from swarmpy.state.changes import Put
 from tests.features.git.commits import commits
 from tests.features.stacks.harness import node
 from tests.features.stacks.release_harness import Releases
@@ -113,6 +117,22 @@ def test_the_update_waits_for_the_new_run(shop):
     assert (shop.finish(), shop.images("s_web"), shop.states[-1]) == (["migrate"], {TWO}, "succeeded")
 
 
+def test_the_note_names_a_new_service_as_such(shop):
+    shop.up()
+    steps = shop.preview(worker={"image": ONE} | after("migrate"))
+    assert [step.notes for step in steps if step.name == "s_migrate"] == [
+        ("it runs again, because s_worker is new",)
+    ]
+
+
+def test_the_new_run_waits_for_its_own_dependencies(shop):
+    keys = {"depends_on": {"db": {"condition": "service_healthy"}}}
+    db = {"image": "db", "healthcheck": {"test": "true"}}
+    shop.up({}, keys, db=db)
+    assert (shop.up({"image": TWO}, keys, db=db | {"scale": 0}), shop.images("s_web")) == ([], {ONE})
+    assert (shop.up({"image": TWO}, keys, db=db), shop.images("s_web")) == (["migrate"], {TWO})
+
+
 def test_a_chain_runs_in_its_order_and_no_further(shop):
     others = {
         "schema": {"image": "schema"},
@@ -149,6 +169,17 @@ def test_a_run_in_progress_is_not_cut_short_unless_the_job_changes(shop):
     assert (shop.finish(), shop.images("s_web")) == (["migrate", "migrate"], {TWO})
     shop.begin({"image": TWO}, FOLDER)
     assert shop.up({"image": TWO}, FOLDER | {"command": "fixed"}) == ["migrate"]
+
+
+def test_a_run_in_progress_is_not_cut_short_during_an_upgrade(shop):
+    shop.put(
+        Put(node("m2", FEATURE_LEVEL - 1)), Put(replace(shop.state.cluster, feature_level=FEATURE_LEVEL - 1))
+    )
+    shop.begin({}, FOLDER)
+    first = shop.tasks_of("s_migrate")
+    shop.begin({}, FOLDER)
+    assert (shop.tasks_of("s_migrate"), shop.finish()) == (first, ["migrate"])
+    assert shop.up({}, FOLDER) == ["migrate"]
 
 
 def test_restarts_and_rollbacks_run_none(shop):
@@ -188,6 +219,15 @@ def test_a_snapshot_precedes_each_run_and_no_change_of_labels(shop, keys, runs):
     shop.up({}, keys, db=db)
     assert shop.state.service_named("s_migrate").view.labels["team"] == "a"
     assert data.may_change_data(shop.state, shop.releases[-1]) == runs
+
+
+def test_a_bound_folder_remembers_the_image_of_a_removed_service_and_of_no_job(shop):
+    keys = {"image": ONE, "volumes": ["/srv/migrations:/data"]}
+    shop.up(keys, keys)
+    for name in ("s_web", "s_migrate"):
+        shop.submit(RemoveService(service=shop.state.service_named(name).id))
+    shop.settle()
+    assert [last_images.find(shop.state, name) for name in ("s_web", "s_migrate")] == [ONE, ""]
 
 
 def test_a_commit_runs_it_with_a_new_image(commits):

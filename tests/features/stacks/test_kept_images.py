@@ -4,8 +4,10 @@ import re
 import shlex
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.cli.commands.service import image_registry
+from swarmpy.state.changes import Put
 from tests.cli.in_thread import run_in_thread
 from tests.features.stacks.api_harness import finish, stack
 from tests.features.stacks.deploy_command import deploy
@@ -14,6 +16,7 @@ __all__ = ["deploy"]
 
 OLD, NEW = (f"sha256:{digit * 64}" for digit in "12")
 DATA = 'volumes: ["data:/data"]'
+PGDATA = 'volumes: ["data:/var/lib/postgresql/data"]'
 
 
 class Shop:
@@ -58,6 +61,8 @@ def shop(rig, deploy, tmp_path, monkeypatch):
         ("getmeili/meilisearch:v1", DATA, OLD),
         ("postgres", "", NEW),
         ("postgres", f"{DATA}, pull_policy: always", NEW),
+        ("pgautoupgrade/pgautoupgrade", PGDATA, OLD),
+        ("wiki", f'{PGDATA}, x-routes: ["shop.test,port=80,tls=off"]', NEW),
         ("wiki", DATA, NEW),
         ("wiki", "pull_policy: missing", OLD),
         ("wiki", "pull_policy: never", OLD),
@@ -89,6 +94,37 @@ async def test_the_advice_takes_the_newer_image_for_good(shop, rig):
     assert result.code == 0, result.err
     await finish(rig, 3)
     assert (await shop.up(), shop.digest()) == ("Stack shop is up to date\n", NEW)
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "expected"),
+    [
+        ({}, {}, OLD),
+        ({}, {"image": "postgres:18"}, NEW),
+        ({}, {"keys": f"{DATA}, pull_policy: always"}, NEW),
+        ({"keys": ""}, {}, NEW),
+        ({"image": "own", "keys": PGDATA}, {"image": "own", "keys": PGDATA}, OLD),
+        ({"image": "wiki"}, {"image": "wiki"}, NEW),
+        ({"image": "wiki"}, {"image": "wiki", "keys": f"{DATA}, pull_policy: missing"}, OLD),
+    ],
+)
+async def test_its_data_remembers_the_digest_after_stack_rm(shop, rig, first, second, expected):
+    await shop.up(**first)
+    rig.control.evolve([Put(replace(task, volumes_surveyed=True)) for task in rig.control.current.tasks])
+    await finish(rig, 3)
+    assert (await stack(rig, "rm", "--detach", "shop"))[0] == 0
+    await finish(rig, 3)
+    shop.newest = NEW
+    output = await shop.up(**second)
+    assert (shop.digest(), "now has a newer one" in output) == (expected, expected == OLD)
+
+
+async def test_it_keeps_it_while_it_has_no_replicas(shop):
+    await shop.up()
+    await shop.up(keys=f"{DATA}, deploy: {{replicas: 0}}")
+    shop.newest = NEW
+    await shop.up()
+    assert shop.digest() == OLD
 
 
 @pytest.mark.parametrize("image", ["postgres:18", f"postgres@{NEW}"])

@@ -12,6 +12,7 @@ from swarmpy.model.images import canonical_name, repository_of
 from swarmpy.model.objects import Build
 from swarmpy.plan import images
 from swarmpy.plan.admission.validate import check_image
+from swarmpy.plan.volumes import last_images
 from swarmpy.ports import RateLimitError
 from swarmpy.state.cluster_state import ClusterState
 
@@ -45,7 +46,7 @@ class Pinning:
                 continue
             check_image(reference)
             if spec["Name"] in self.kept:
-                await self._keep(spec, deployed[spec["Name"]])
+                await self._keep(spec, deployed.get(spec["Name"]))
                 continue
             known = digests.get(name) or self.build.digests.get(name, "")
             await self._pin(spec, known, deployed.get(spec["Name"]))
@@ -53,10 +54,12 @@ class Pinning:
                 digests[name] = _digest_of(spec)
         return digests
 
-    async def _keep(self, spec: Json, old: Json) -> None:
+    async def _keep(self, spec: Json, old: Json | None) -> None:
         """Keep a spec's digest whatever its registry answers, and say if the tag has moved."""
         name = canonical_name(image_of(spec))
         auth = deployment.auth_for(self.state, self.logins, spec, self.build.stack)
+        if old is None:
+            deployment.pin(spec, last_images.find(self.state, spec["Name"]).partition("@")[2], None)
         deployment.keep_deployed(spec, old)
         newest = (await self.registries.look_up(name, auth)).digest
         if newest and newest != _digest_of(spec):

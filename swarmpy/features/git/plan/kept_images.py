@@ -1,9 +1,10 @@
 """The services that keep their image's digest through a commit: those of any deployment, and a few more."""
 
 from swarmpy.features.git.plan.deployment import Json, Request, image_of, routed_services
-from swarmpy.features.stacks.plan.kept_images import data_of, reason, runs_same_tag
+from swarmpy.features.stacks.plan.kept_images import data_of, last_image, reason
 from swarmpy.model.images import canonical_name
 from swarmpy.model.objects import Task
+from swarmpy.model.specs import compact_json, service_view
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.volumes import data
 from swarmpy.state.cluster_state import ClusterState
@@ -21,18 +22,20 @@ def reasons(owner: Owner, specs: list[Json], request: Request, *, watched: bool)
     deployed = {service.name: service.requested for service in owner.own_services}
     always = {name for name in images if policies.get(name) == "always"}
     moving = always | {name for name, image in images.items() if watched or image in routed}
-    unchanged = [
-        spec["Name"]
+    unchanged = {
+        spec["Name"]: spec
         for spec in specs
-        if spec["Name"] in deployed.keys() - always and runs_same_tag(deployed[spec["Name"]], image_of(spec))
-    ]
+        if spec["Name"] not in always
+        and last_image(owner.state, spec["Name"], deployed.get(spec["Name"]), image_of(spec))
+    }
     found = {}
-    for name in unchanged:
+    for name, spec in unchanged.items():
         if name in moving and not policies.get(name):
             continue
-        own = data_of(owner.state, deployed[name])
+        old = deployed.get(name)
+        own = data_of(owner.state, old) if old else ()
         is_only_writer = not all(_is_shared(owner.state, task, item) for task, item in own)
-        if why := reason(owner.state, deployed[name], policies.get(name, "")):
+        if why := reason(owner.state, old, service_view(compact_json(spec)), policies.get(name, "")):
             found[name] = why
         elif is_only_writer and moving.isdisjoint(_with_same_variable(request, name)):
             found[name] = "it is the only writer of a volume"

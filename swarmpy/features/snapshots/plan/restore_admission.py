@@ -197,6 +197,7 @@ def complete(now: int, state: ClusterState, command: ReportRestore) -> list[Chan
         restored_by=restore.id,
         missing=False,
         kept_for=old.kept_for,
+        last_images=old.last_images,
     )
     cause = f"volume {new.name} was restored on node {new.node_name}"
     changes: list[Change] = [Put(as_successor(state, new, old), cause)]
@@ -228,7 +229,9 @@ def _complete_bind(state: ClusterState, old: Volume, new: Volume, restore_id: st
     cause = f"{new.name} was restored on node {new.node_name}"
     users = tuple(sorted({*old.users, *new.users}))
     restored = replace(binds.new_record(state, new.name, new.node_id), users=users, restored_by=restore_id)
-    restored = replace(restored, last_restore=new.last_restore)
+    sources = (one for one in state.bind_sources_at(old.name) if one.node_id == old.node_id)
+    images = next((one.last_images for one in sources), {})
+    restored = replace(restored, last_restore=new.last_restore, last_images=images)
     left = (one for one in state.bind_sources_at(old.name) if one.node_id == old.node_id != new.node_id)
     changes: list[Change] = [Put(one, cause) for one in (restored, *(replace(one, users=()) for one in left))]
     return [*changes, *(Delete("volume", key, cause) for key in sorted({old.id, new.id}))]

@@ -18,26 +18,34 @@ from swarmpy.model.specs import ServiceSpec, compact_json, parse_spec, service_v
 from swarmpy.plan import images
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator.slots import new_task
-from swarmpy.plan.volumes import data
+from swarmpy.plan.volumes import data, last_images
 from swarmpy.state.cluster_state import ClusterState
 
 _IMAGE_LABEL = "com.docker.stack.image"
 
 
-def runs_same_tag(service: Service, reference: str) -> bool:
-    """Return whether the service has a digest that a registry gave for the tag that a file names."""
-    container = service.view.task_template.container
-    if "@" in reference or pushed_id(container):
-        return False
-    return bool(pinned_id(container.image)) and canonical_name(container.image) == canonical_name(reference)
+def last_image(state: ClusterState, name: str, old: Service | None, reference: str) -> str:
+    """Return the service's image if that has a digest that a registry gave for the tag that a file names, or
+    else "". `old` is None if the service does not exist. Its data may have stayed from an earlier deployment.
+    """
+    if "@" in reference or (old and pushed_id(old.view.task_template.container)):
+        return ""
+    image = old.view.task_template.container.image if old else last_images.find(state, name)
+    return image if pinned_id(image) and canonical_name(image) == canonical_name(reference) else ""
 
 
-def reason(state: ClusterState, service: Service, pull_policy: str) -> str:
-    """Return why a service whose tag is unchanged keeps its digest, or ""."""
+def reason(state: ClusterState, old: Service | None, spec: ServiceSpec, pull_policy: str) -> str:
+    """Return why a service that is to get `spec` keeps its `last_image`, or "".
+
+    A database is known by its image's name, or by where it mounts its data. A site may have such a mount too.
+    """
     if pull_policy:
         return "" if pull_policy == "always" else f"its pull_policy is {pull_policy}"
-    is_database = storage.needs_own_copies(repository_of(service.view.task_template.container.image), ())
-    return "it is a database" if is_database and any(data_of(state, service)) else ""
+    view = old.view if old else spec
+    container = view.task_template.container
+    targets = [] if view.routes else [mount.target for mount in container.mounts]
+    is_database = storage.needs_own_copies(repository_of(container.image), targets)
+    return "it is a database" if is_database and (old is None or any(data_of(state, old))) else ""
 
 
 def data_of(state: ClusterState, service: Service) -> Iterator[tuple[Task, data.Storage]]:
@@ -67,33 +75,35 @@ def applied(state: ClusterState, stack: Stack) -> Stack:
         spec = service_view(text)
         old = deployed.get(spec.name)
         policy = stack.optional.get(spec.name, OptionalKeys()).pull_policy
-        if old is None or not _pulls_same_tag(state, old, spec) or not (why := reason(state, old, policy)):
+        tag = _pulled_tag(state, spec)
+        image = tag and last_image(state, spec.name, old, tag)
+        if not image or not (why := reason(state, old, spec, policy)):
             services.append((text, auth))
             continue
-        services.append((_with_image_of(old, text), auth))
+        services.append((_with_image(text, image, old), auth))
         kept.add(spec.name)
         newest = spec.task_template.container.image
-        if pinned_id(newest) not in ("", pinned_id(old.view.task_template.container.image)):
+        if pinned_id(newest) not in ("", pinned_id(image)):
             remedy = f"run 'swarmpy service update --image {newest} {spec.name}'"
             notes = [f"it {note(why, canonical_name(newest), remedy)}"]
             remarks[spec.name] = remarks.get(spec.name, Remarks()).extended(notes=notes)
     return dataclasses.replace(stack, services=tuple(services), remarks=remarks, kept_images=frozenset(kept))
 
 
-def _pulls_same_tag(state: ClusterState, old: Service, spec: ServiceSpec) -> bool:
-    """The label has the image as the file names it. One that is built or pushed always applies."""
+def _pulled_tag(state: ClusterState, spec: ServiceSpec) -> str:
+    """Return the image as the file names it. Return "" if it is built or pushed, which always applies."""
     image = spec.task_template.container.image
     in_file = spec.labels.get(_IMAGE_LABEL, image)
     if BUILT_LABEL in spec.labels or images.find(state, image):
-        return False
-    return canonical_name(in_file) == canonical_name(image) and runs_same_tag(old, in_file)
+        return ""
+    return in_file if canonical_name(in_file) == canonical_name(image) else ""
 
 
-def _with_image_of(old: Service, text: str) -> str:
+def _with_image(text: str, image: str, old: Service | None) -> str:
     spec = parse_spec(text)
     template = spec["TaskTemplate"]
-    template["ContainerSpec"]["Image"] = old.view.task_template.container.image
-    if platforms := parse_spec(old.spec)["TaskTemplate"].get("Placement", {}).get("Platforms"):
+    template["ContainerSpec"]["Image"] = image
+    if old and (platforms := parse_spec(old.spec)["TaskTemplate"].get("Placement", {}).get("Platforms")):
         template.setdefault("Placement", {})["Platforms"] = platforms
     else:
         template.get("Placement", {}).pop("Platforms", None)

@@ -146,6 +146,7 @@ def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[
             single_writers=old.single_writers,
             kept_for=old.kept_for,
             last_restore=old.last_restore,
+            last_images=old.last_images,
             missing=False,
         )
         stale = replace(
