@@ -67,6 +67,19 @@ def test_a_clone_has_the_data_and_runs_a_migration_only_when_that_changes():
     run(script)
 
 
+def test_a_cloned_service_lives_and_is_read_as_its_source():
+    async def script(cluster):
+        await cloned(cluster, shop(admin={"image": "app:1", "ports": ["8080:80"]}))
+        source, clone = (
+            {key for key in cluster.view(name).labels if key.startswith("io.swarmpy.")}
+            for name in ("shop_admin", "staging_admin")
+        )
+        assert "io.swarmpy.compose" in source
+        assert clone == source
+
+    run(script)
+
+
 def test_overwrite_keeps_the_clones_code_and_prints_a_way_back():
     async def script(cluster):
         await cloned(cluster)

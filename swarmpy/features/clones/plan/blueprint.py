@@ -108,6 +108,7 @@ def build(
             for view in views
             if len(view.ports) == 1 and not view.routes
         },
+        has_stored_specs=True,
         user=user,
         settings=settings,
     )

@@ -16,7 +16,7 @@ from swarmpy.plan.orchestrator.progress import count_finished_slots, final_tasks
 def add_labels(draft: Draft, spec: dict[str, Any]) -> None:
     """Add the labels to a spec that was made from a Compose file, unless the file sets them itself."""
     keys = draft.stack.optional.get(spec["Name"])
-    if keys is None:
+    if keys is None or draft.stack.has_stored_specs:
         return
     view = service_view(compact_json(spec))
     labels = {}

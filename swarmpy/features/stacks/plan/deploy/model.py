@@ -126,6 +126,8 @@ class Stack:
     """By source."""
     optional: Mapping[str, OptionalKeys] = field(default_factory=dict)
     """By service name."""
+    has_stored_specs: bool = False
+    """Whether the specs are another stack's, as in a clone, and so have their labels from a Compose file."""
     exact_files: bool = False
     """Whether services keep the revisions of secrets and configs that they name by ID, as in a rollback."""
     user: User | None = None
