@@ -65,6 +65,8 @@ def test_runs_before_the_first_deployment_and_a_refused_docker_call(cluster, tmp
     assert swarmpy("exec", "first_app", "sh", "-c", "cat /data/file; echo $NAME") == "quoted\nrows\nquoted\n"
     assert swarmpy("exec", "first_tool", "cat", "/keys/key") == "key\n"
     assert [task["ID"] for task in cluster.tasks("first_db")] == [database["ID"]]
+    again = cluster.swarmpy("run", "-c", file, "first_tool", "true", seconds=120)
+    assert "the files are not read, because first_tool is deployed" in again.stderr
 
     def list_images():
         node = cluster.wait_running("first_tool", 1)[0]["Node"]

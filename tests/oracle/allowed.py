@@ -180,6 +180,7 @@ ROWS = (
     Row("`pre_stop` and `volumes_from`", Reason.DATA, allows=_is_protection_that_compose_skips),
     Row("An unquoted `;`, `&`, `\\|`, `<` or `>` in a command", Reason.DATA),
     Row("`compose.override.yaml`", Reason.DATA),
+    Row("`run` of a deployed service", Reason.DATA),
     Row("A database's port, `privileged`, devices and the Docker socket", Reason.DATA),
     Row("The owner and mode of a secret or config", Reason.CLUSTER, allows=_has_declared_mode),
     Row("A volume of several replicas", Reason.CLUSTER, allows=_is_volume_of_replicas),

@@ -44,6 +44,12 @@ def run(parsed: ParsedArgs) -> int:
             raise
         name = undeployed.prepare(client, parsed)
         created = client.call("POST", PATH, options | {"Service": name, "Temporary": True})
+    else:
+        if parsed.has("compose-file") or parsed.has("compose-env-file"):
+            warn(
+                f"the files are not read, because {options['Service']} is deployed: the command gets its "
+                "present image and variables. Deploy a change first, or set a variable with -e"
+            )
     path = f"{PATH}/{created['id']}"
     for warning in created["warnings"]:
         warn(warning)
