@@ -4,7 +4,7 @@ The scheduler decides from the node's report. The agent decides again from its o
 """
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
 from typing import Any, Literal, NamedTuple
@@ -107,6 +107,11 @@ def host_config(request: Request, access: DeviceAccess | None) -> dict[str, Any]
         ],
     }
     return {key: value for key, value in fields.items() if value}
+
+
+def device_paths(host: Mapping[str, Any]) -> frozenset[tuple[str, str]]:
+    """Return (path on the host, path in the container) of the devices in a HostConfig."""
+    return frozenset((item["PathOnHost"], item["PathInContainer"]) for item in host.get("Devices") or ())
 
 
 def sanitize(claimed: DeviceAccess) -> DeviceAccess:

@@ -87,6 +87,8 @@ class ObservedContainer:
     """The container's exposed TCP ports, sorted."""
     log_driver: LogDriver = field(default_factory=LogDriver)
     """The container's log settings, including the Engine's defaults."""
+    devices: frozenset[tuple[str, str]] = frozenset()
+    """(path on the host, path in the container) of the devices that it was created with."""
 
     @property
     def task_id(self) -> str:

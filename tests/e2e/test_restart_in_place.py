@@ -1,13 +1,17 @@
 """After a crash or a reboot, a Compose service's container starts again with its files."""
 
 import json
+import signal
+from functools import partial
 
 import pytest
 
+from swarmpy.lab import nodes
 from tests.e2e.cluster import Cluster, wait_until
 from tests.e2e.deployer import Deployer
 from tests.e2e.private_labs import pair
 from tests.e2e.stacks import BUSYBOX
+from tests.e2e.traffic import http_get
 
 __all__ = ["pair"]
 
@@ -37,6 +41,19 @@ services:
     deploy: {{restart_policy: {{delay: 1s}}}}
 networks: {{front: {{}}, back: {{}}}}
 secrets: {{key: {{file: ./key}}}}
+"""
+PORTS = """
+services:
+  overlay: &service
+    image: {image}
+    command: [sh, -c, "{count}; cp /runs /index.html; httpd -p 80 -h /; {wait}"]
+    ports: [{{target: 80, published: 8301, mode: host}}]
+    restart: always
+    deploy: {{placement: {{constraints: [node.hostname==w1]}}}}
+  bridged:
+    <<: *service
+    ports: [{{target: 80, published: 8302, mode: host}}]
+    network_mode: bridge
 """
 
 
@@ -89,6 +106,14 @@ def test_container_starts_again_with_its_files(pair: Cluster, tmp_path) -> None:
     wait_until(
         lambda: running(cluster, "locked")[1] not in ("", first["locked"][1]), 120, "the lock is left behind"
     )
+    advice = f"swarmpy cp {first['locked'][1][:12]}:PATH"
+
+    def is_advised() -> bool:
+        return advice in " ".join(user.run("explain", "--since", "1h", "s_locked").split())
+
+    wait_until(is_advised, 30, "the timeline says where the old files are")
+    cluster.swarmpy("cp", f"{first['locked'][1][:12]}:/lock", str(tmp_path / "lock"))
+    assert (tmp_path / "lock").is_dir()
 
     cluster.destructive = True
     for node in ("m1", "w1"):
@@ -103,3 +128,48 @@ def test_container_starts_again_with_its_files(pair: Cluster, tmp_path) -> None:
     user.run("service", "restart", "s_app")
     assert next_run(cluster, "app", third)[1] != third[1]
     assert user.shell("app", "wc -l </runs; wc -l </unnamed/runs").split() == ["1", "4"]
+
+
+def test_files_outlast_busy_ports_an_engine_restart_and_a_shutdown(pair: Cluster, tmp_path) -> None:
+    cluster, lab = pair, pair.lab
+    cluster.destructive = True
+    (tmp_path / "compose.yaml").write_text(PORTS.format(image=BUSYBOX, count=COUNT, wait=WAIT))
+    cluster.swarmpy("stack", "deploy", "--detach=false", "-c", str(tmp_path / "compose.yaml"), "s")
+    ports = {"overlay": 8301, "bridged": 8302}
+    last = {name: running(cluster, name) for name in ports}
+
+    def check(runs: int) -> None:
+        for name, port in ports.items():
+            before, last[name] = last[name], next_run(cluster, name, last[name])
+            assert last[name][1] == before[1], cluster.swarmpy(
+                "service", "ps", "--no-trunc", f"s_{name}"
+            ).stdout
+            fetch = partial(http_get, cluster, "c1", f"{lab.node('w1').address}:{port}")
+            wait_until(lambda: fetch().count("x") == runs, 20, f"{name} serves its files")  # noqa: B023  called at once
+
+    def is_refused(name: str) -> bool:
+        return "already" in cluster.swarmpy("service", "ps", "--no-trunc", f"s_{name}").stdout
+
+    cluster.engine("create", "--name=rival", "-p8301:80", "-p8302:81", BUSYBOX, "sleep", "999", node="w1")
+    cluster.engine("kill", *(container for _, container in last.values()), node="w1")
+    cluster.engine("start", "rival", node="w1")
+    wait_until(lambda: all(map(is_refused, ports)), 30, "the ports are busy")
+    cluster.engine("rm", "-f", "rival", node="w1")
+    check(2)
+
+    w1 = lab.node("w1")
+    nodes.signal_program(lab, w1, "daemon", signal.SIGPWR)
+    wait_until(lambda: not nodes.find_program(lab, w1, "daemon"), 60, "the daemon has stopped its tasks")
+    cluster.kill("w1", "node")
+    cluster.start("w1", "node")
+    check(3)
+
+    settings = lab.node_dir(w1) / "etc/docker/daemon.json"
+    settings.write_text(json.dumps(json.loads(settings.read_text()) | {"live-restore": False}))
+    nodes.signal_program(lab, w1, "engine", signal.SIGHUP)
+    live_restore = partial(cluster.engine, "info", "-f", "{{.LiveRestoreEnabled}}", node="w1")
+    wait_until(lambda: "false" in live_restore().stdout, 20, "the Engine will stop its containers")
+    nodes.signal_program(lab, w1, "engine", signal.SIGTERM)
+    wait_until(lambda: not nodes.find_program(lab, w1, "engine"), 60, "the Engine has ended")
+    cluster.start("w1", "engine")
+    check(4)

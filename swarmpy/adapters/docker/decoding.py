@@ -10,6 +10,7 @@ from typing import Any
 
 from swarmpy.model.specs import LogDriver
 from swarmpy.model.syntax.timestamps import parse_timestamp
+from swarmpy.plan.devices import device_paths
 from swarmpy.ports import ContainerPorts, EngineError, EngineUnavailableError, LogFrame, ObservedContainer
 
 _EXITED = re.compile(r"Exited \((\d+)\)")
@@ -98,6 +99,7 @@ def container_from_inspect(inspected: Mapping[str, Any]) -> ObservedContainer:
         covered_volumes=_covered_volumes(inspected),
         image_id=str(inspected.get("Image") or ""),
         exposed_ports=_exposed_ports((inspected.get("Config") or {}).get("ExposedPorts") or {}),
+        devices=device_paths(inspected.get("HostConfig") or {}),
         log_driver=_log_driver((inspected.get("HostConfig") or {}).get("LogConfig") or {}),
         **_network_fields(inspected.get("NetworkSettings") or {}),
     )

@@ -20,11 +20,11 @@ from swarmpy.plan.agent.tasks import publishing
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, ContainerError
 from swarmpy.plan.agent.tasks.model import Create, Pull, Remove, Start, Stop, TakeOver
 from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources, with_mounts
+from swarmpy.plan.devices import device_paths
 from swarmpy.plan.volumes.definitions import is_recreated
 from swarmpy.ports import (
     Engine,
     EngineError,
-    EngineUnavailableError,
     NameConflictError,
     Sockets,
     TaskMounts,
@@ -96,7 +96,7 @@ class TaskExecutor:
         self._creates = ConcurrencyLimiter(MAX_CONCURRENT_CREATES, CREATE_MAX_HOLD)
         self._starts = ConcurrencyLimiter(MAX_CONCURRENT_STARTS)
         self._untried: set[str] = set()
-        """IDs of the containers that this process has created, and has not yet tried to start."""
+        """IDs of the containers that this process has created or taken over, and not yet tried to start."""
         self.stalled_creates: set[str] = set()
         """IDs of tasks whose create is slow. It can hang indefinitely if a volume's server is down."""
 
@@ -134,6 +134,9 @@ class TaskExecutor:
         container = await self._engine.inspect(action.container_id)
         if container.state != "exited":
             raise EngineError(f"the container is {container.state}")
+        granted = await self._devices.grant({"HostConfig": {}}, action.devices)
+        if device_paths(granted["HostConfig"]) != container.devices:  # a reboot may number them differently
+            raise EngineError("its devices have other paths now")
         if action.hostname and self.hostnames:
             wanted = await self.hostnames.find(action.hostname)
             if wanted != container.hostname:
@@ -149,8 +152,11 @@ class TaskExecutor:
             await self._engine.connect(
                 container.id, connection.network, connection.options, connection.aliases
             )
+        if action.bridge is not None and container.error and not container.networks:
+            await self._engine.connect(container.id, "bridge", action.bridge)  # Engine 29 has dropped it
         if container.name != action.name:  # the reply to an earlier request may have been lost
             await self._engine.rename(container.id, action.name)
+        self._untried.add(container.id)  # an error that it has is an earlier task's
 
     async def _start(self, action: Start) -> None:
         await self._mark_volumes(action.marks)
@@ -160,12 +166,7 @@ class TaskExecutor:
                 await self._complete_mounts(action, action.mounts)
             for hook in self._hooks:
                 hook.check_start(action)
-            try:
-                await self._engine.start(action.container_id)
-            except EngineError as error:
-                if action.reuse is None or isinstance(error, EngineUnavailableError):
-                    raise
-                raise EngineError(str(error), conflict=True) from None  # a new container may start
+            await self._engine.start(action.container_id)
 
     async def _update_image_files(self, action: Start) -> None:
         """Bring the volumes up to date. If that fails, so does the task: it would run old code."""
@@ -185,8 +186,8 @@ class TaskExecutor:
     async def _needs_start(self, action: Start) -> bool:
         """Return False if a container that was taken over has run since the listing.
 
-        Raises a conflict, which has the container recreated, if a start of it has failed unnoticed: its reply
-        was lost, or went to an earlier daemon. Engine 29 would run it without its networks.
+        Raises a conflict if a start of it has failed unnoticed: its reply was lost, or went to an earlier
+        daemon. Engine 29 would run it without its networks.
         """
         if action.container_id in self._untried:
             self._untried.remove(action.container_id)

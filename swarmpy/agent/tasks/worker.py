@@ -663,7 +663,7 @@ class Worker:
                 )
                 asyncio.get_running_loop().call_later(delay, self._trigger.refresh)
             return
-        if isinstance(action, TakeOver) or (isinstance(action, Start) and action.reuse):
+        if isinstance(action, TakeOver):
             logger.warning("cannot restart a container in place: task=%s error=%s", action.key, error)
         if isinstance(action, InspectVolumes):  # that must not stop a task that runs
             self._update_task(action.key, inspected=Inspected((), action.is_final, (), action.followed))

@@ -125,6 +125,8 @@ class InPlace(StrictStruct, frozen=True, kw_only=True, gc=False):
     """The IDs of the tasks that may have the container, newest first."""
     exits: int = 0
     """How often in a row it has ended without recovering."""
+    is_trial: bool = False
+    """Whether this task leaves it alone, and tries a new one."""
 
 
 class OneOff(StrictStruct, frozen=True, kw_only=True, gc=False):

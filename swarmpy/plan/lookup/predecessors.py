@@ -19,8 +19,18 @@ def named_by(state: ClusterState, task: Task) -> list[Task]:
     return [state.tasks[key] for key in keys if key in state.tasks]
 
 
+def is_trial(task: Task) -> bool:
+    """Return whether the task is to show if a new container does better than the slot's."""
+    return task.in_place is not None and task.in_place.is_trial
+
+
 def predecessors(state: ClusterState, task: Task) -> list[Task]:
     """Return the tasks whose container `task` may take over if it gets their node, newest first."""
+    return [] if is_trial(task) else with_same_spec(state, task)
+
+
+def with_same_spec(state: ClusterState, task: Task) -> list[Task]:
+    """Return the tasks that `Task.in_place` names and whose container would suit `task`, newest first."""
     return [old for old in named_by(state, task) if old.desired < TaskState.REMOVE and _is_same(old, task)]
 
 

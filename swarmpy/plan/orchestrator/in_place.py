@@ -4,8 +4,9 @@ A restart is a new task as in Swarm, so failures are counted and delayed as for 
 tasks that may have the slot's container, and prefers their node. That node decides whether the container can
 be used; see plan/agent/tasks/in_place.py.
 
-A container's own files can keep it from starting, as a stale PID file does. So it is given up after MAX_EXITS
-runs in a row, of which none but the first lasted STABLE_RUN.
+A container's own files can keep it from starting, as a stale PID file does. So can an outside cause, such as
+a database that is down. To tell them apart, a trial task gets a new container after several short runs in a
+row. The slot keeps that container only if it does better. Otherwise the next task returns to the old one.
 """
 
 from swarmpy.model.labels.compose import restarts_in_place
@@ -14,10 +15,13 @@ from swarmpy.model.objects import InPlace, Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import levels
 from swarmpy.plan.lookup import needs
-from swarmpy.plan.lookup.predecessors import named_by
+from swarmpy.plan.lookup.predecessors import is_trial, named_by, with_same_spec
 from swarmpy.state.cluster_state import ClusterState
 
-MAX_EXITS = 5
+TRIALS = (5, 10, 20, 40, 80)
+"""The numbers of short runs that a trial follows, as it does each multiple of the last. They grow because a
+trial also succeeds if an outside cause happens to end just before it.
+"""
 STABLE_RUN = 60 * SECOND
 
 
@@ -27,20 +31,40 @@ def inherit(state: ClusterState, service: Service, old: Task | None) -> InPlace 
         return None
     if not levels.gate_is_open(state):
         return None
-    holders = _possible_holders(state, old)
-    exits = _count_exits(state, service, old)
-    return InPlace(predecessors=holders, exits=exits) if holders and exits < MAX_EXITS else None
+    is_futile = _is_futile_trial(state, old)
+    holders = _possible_holders(named_by(state, old) if is_futile else [old, *named_by(state, old)])
+    if not holders:
+        return None
+    exits = _count_exits(state, service, old, is_futile)
+    return InPlace(predecessors=holders, exits=exits, is_trial=exits == _next_trial(exits - 1))
 
 
-def is_given_up(state: ClusterState, service: Service, task: Task) -> bool:
-    """Return whether the end of this task leaves its container counted as one that cannot start."""
-    return task.status.reuse is not None and _count_exits(state, service, task) >= MAX_EXITS
+def is_set_aside(state: ClusterState, service: Service, task: Task) -> bool:
+    """Return whether a trial follows the end of this task, which had the slot's container."""
+    following = inherit(state, service, task) if task.status.reuse else None
+    return following is not None and following.is_trial
 
 
-def _possible_holders(state: ClusterState, old: Task) -> tuple[str, ...]:
+def _next_trial(exits: int) -> int:
+    """Return the first number of short runs above `exits` that a trial follows."""
+    return next((count for count in TRIALS if count > exits), (exits // TRIALS[-1] + 1) * TRIALS[-1])
+
+
+def _was_stable(task: Task) -> bool:
+    return task.ran_for >= STABLE_RUN or task.status.state is TaskState.RUNNING
+
+
+def _is_futile_trial(state: ClusterState, task: Task) -> bool:
+    """Return whether the task was a trial that neither lasted, nor completed where the old one had failed."""
+    if not is_trial(task) or _was_stable(task) or not (holders := with_same_spec(state, task)):
+        return False
+    return task.status.state is not TaskState.COMPLETE or holders[-1].status.state is TaskState.COMPLETE
+
+
+def _possible_holders(newest_first: list[Task]) -> tuple[str, ...]:
     """Return the last task that has reported a container, and before it the later ones that still may."""
     found: list[str] = []
-    for task in (old, *named_by(state, old)):
+    for task in newest_first:
         if task.status.container_id:
             return (*found, task.id)
         if holds_resources(task.status.state):
@@ -48,21 +72,26 @@ def _possible_holders(state: ClusterState, old: Task) -> tuple[str, ...]:
     return tuple(found)
 
 
-def _count_exits(state: ClusterState, service: Service, old: Task) -> int:
+def _count_exits(state: ClusterState, service: Service, old: Task, is_futile: bool) -> int:
     """Return `InPlace.exits` after `old` has ended."""
     status = old.status
-    had_new_container = bool(status.container_id) and status.reuse is None
-    was_stable = old.ran_for >= STABLE_RUN or status.state is TaskState.RUNNING
-    earlier = 0 if old.in_place is None or had_new_container or was_stable else old.in_place.exits
-    if status.state is TaskState.COMPLETE and not earlier:
+    has_new_container = bool(status.container_id) and status.reuse is None and not is_futile
+    earlier = 0 if old.in_place is None or has_new_container or _was_stable(old) else old.in_place.exits
+    if status.state is TaskState.COMPLETE and (is_futile or not earlier):
         return 0  # a program that ends each run in good order, however short, leaves nothing in its own way
-    if status.state not in SELF_TERMINATED or needs.failing_dependency(state, service):
+    if status.state not in SELF_TERMINATED:
+        return max(earlier, 1)
+    if is_futile:
+        return earlier + 1
+    if needs.failing_dependency(state, service):
         return max(earlier, 1)
     if earlier and old.is_stopped_as_unhealthy and not old.ran_for:
-        return MAX_EXITS  # each further attempt would be given twice as long
+        return _next_trial(earlier)  # each further attempt would be given twice as long
     return earlier + 1
 
 
 def awaited_tasks(newest: Task) -> tuple[str, ...]:
     """Return the IDs of the tasks that must stay, since a node removes a container with its task."""
-    return newest.in_place.predecessors if newest.in_place and not newest.status.container_id else ()
+    if newest.in_place is None or (newest.status.container_id and not newest.in_place.is_trial):
+        return ()
+    return newest.in_place.predecessors

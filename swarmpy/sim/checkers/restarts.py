@@ -1,8 +1,9 @@
 """Invariants of restarts in place, from a model that knows only the tasks and what the Engines have started.
 
 - `no-restart`: no task is started twice, unless the only record of its restart was in a daemon that has died.
-- `same-container`: a container that starts again is that of the slot's last run, for a later task with the
-  same spec and with its own addresses, of a service that restarts in place.
+  Then nothing tells that run's exit from the one before, so one crash goes uncounted.
+- `same-container`: a container that starts again is that of the slot's last run, apart from short trials, for
+  a later task with the same spec and with its own addresses, of a service that restarts in place.
 - `in-place`: such a task gets no new container if the last one has exited on its machine and could start.
 - `stays-put`: after a crash, it is placed on the same node if that has room and is in order.
 """
@@ -13,9 +14,10 @@ from dataclasses import dataclass
 from swarmpy.model.labels.compose import restarts_in_place
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task
+from swarmpy.model.specs import SECOND
 from swarmpy.model.specs.task import Reservations
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
-from swarmpy.plan.lookup.predecessors import RESTART_STEP
+from swarmpy.plan.lookup.predecessors import RESTART_STEP, is_trial
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import SimMachine
@@ -23,6 +25,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 MAX_RUNS = 5
 """After this many short runs, a container may be given up."""
+SHORT_RUN = 60 * SECOND
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +106,7 @@ class RestartChecker(Checker):
         for later in self._predecessors(task):
             if later.id == old.id:
                 break
-            if later.ran_for:
+            if later.ran_for and not (is_trial(later) and later.ran_for < SHORT_RUN):
                 return f"{later.name} has run in another since"
         owners = {options.get(OPTION_PREFIX + "task", task.id) for options in container.networks.values()}
         return "" if owners <= {task.id} else "it has the addresses of another task"
@@ -119,11 +122,12 @@ class RestartChecker(Checker):
         has_ended = old.status.state > TaskState.RUNNING and old.state_since <= task.created_at
         if not has_ended or old.desired is TaskState.REMOVE or self._may_give_up(old, run):
             return None
-        is_refused = run.container.error and "network mode" not in run.container.error  # that is our doing
-        return None if is_refused or run.container.removed_by_hand else old
+        return None if run.container.removed_by_hand else old
 
     def _may_give_up(self, old: Task, run: _Run) -> bool:
         """Return whether the container may count as one that cannot start."""
+        if is_trial(old):
+            return True
         failures = sum(
             self._runs.get(one.id, run).container is run.container for one in self._predecessors(old)
         )

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 from swarmpy.model.streams.usage import Counters
 from swarmpy.plan.agent.tasks.container import task_of
+from swarmpy.plan.devices import device_paths
 from swarmpy.ports import ObservedContainer
 
 
@@ -273,6 +274,7 @@ class Container:
             hostname=str(self.config.get("Hostname") or self.id[:12]),
             image=self.image,
             written_volumes=self.written_volumes,
+            devices=device_paths(self.config.get("HostConfig") or {}),
             options={name: dict(one) for name, one in sorted(self.networks.items()) if one},
             networks=tuple((name, self.endpoint(name)) for name in sorted(self.networks)),
         )

@@ -8,12 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.agent import journal
+from swarmpy.agent.devices import DeviceGrants
 from swarmpy.model import messages as m
+from swarmpy.model.labels.devices import DEVICES_LABEL
 from swarmpy.model.labels.lifecycle_hooks import POST_START
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Resource
+from swarmpy.model.objects import DeviceAccess, Resource
 from swarmpy.plan.lookup.predecessors import RESTART_STEP
-from swarmpy.ports import EngineError
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.disk import SimDisk
 from tests.agent.rig import AgentRig, SpyEngine, make_task
@@ -121,20 +122,53 @@ def test_another_gpu_needs_a_new_container() -> None:
     rig.run(scenario)
 
 
-@pytest.mark.parametrize("fault", ["refused", "removed"])
-def test_container_that_cannot_start_is_replaced_within_the_task(fault: str) -> None:
+def test_container_that_was_removed_is_replaced_within_the_task() -> None:
     rig = AgentRig()
-    errors = [EngineError("no such device")]
 
     async def scenario() -> None:
         old = await crash(rig, task("t1"))
-        if fault == "removed":
-            rig.dockerd.delete(old.id)
-        else:
-            rig.before_call = lambda name: errors.pop() if name == "start" and errors else None
+        rig.dockerd.delete(old.id)
         new = await run(rig, task("t2", "t1"))
         assert rig.dockerd.all_containers == [new] != [old]
         assert rig.leader.statuses["t2"].reuse is None
+
+    rig.run(scenario)
+
+
+def test_refused_start_fails_the_task_and_keeps_the_container() -> None:
+    rig = AgentRig()
+
+    async def scenario() -> None:
+        old = await crash(rig, task("t1"))
+        rig.dockerd.start_failure_rate = 1
+        await rig.leader.assign(task("t2", "t1"))
+        status = await rig.wait_for_state("t2", "failed")
+        assert status.container_id == old.id
+        assert "OCI runtime create failed" in status.err
+        rig.dockerd.start_failure_rate = 0
+        assert await run(rig, task("t3", "t2")) is old
+
+    rig.run(scenario)
+
+
+@pytest.mark.parametrize(("real", "is_reused"), [("/dev/ttyUSB0", True), ("/dev/ttyUSB1", False)])
+def test_link_to_another_device_needs_a_new_container(real: str, is_reused: bool, monkeypatch) -> None:
+    rig = AgentRig()
+    link = "/dev/serial/by-id/zigbee"
+    labels = {DEVICES_LABEL: f"{link}:/dev/zigbee"}
+    present = {link: "/dev/ttyUSB0"}
+
+    async def scan(grants: DeviceGrants, *_: object) -> DeviceAccess:
+        grants.access = DeviceAccess(patterns=(link,), present=dict(present))
+        return grants.access
+
+    monkeypatch.setattr(DeviceGrants, "refresh", scan)
+
+    async def scenario() -> None:
+        old = await crash(rig, task("t1", Labels=labels))
+        present[link] = real
+        new = await run(rig, task("t2", "t1", Labels=labels))
+        assert (new is old, new.inspect().devices) == (is_reused, {(real, "/dev/zigbee")})
 
     rig.run(scenario)
 
@@ -180,7 +214,7 @@ def test_hooks_run_once_in_a_container(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         first = await crash(rig, task("t1", Labels=labels))
         await crash(rig, task("t2", "t1", Labels=labels))
-        first.error = "cannot start"
+        rig.dockerd.delete(first.id)
         second = await crash(rig, task("t3", "t2", Labels=labels))
         assert ran == [first.id, second.id]
         by_deployment = task("t4", "t3", Labels=labels)

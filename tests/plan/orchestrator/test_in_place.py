@@ -44,7 +44,9 @@ class Stage(PlanHarness):
     def start(self, state: TaskState = TaskState.RUNNING) -> None:
         self.advance(5)
         self.containers += not self.offered
-        container = f"{self.containers:064x}"
+        container = f"{self.containers:x}".ljust(64, "f")
+        if self.offered:
+            container = self.state.tasks[self.offered[-1]].status.container_id
         reuse = Reuse(container, self.now, self.now) if self.offered else None
         self.put(
             Put(replace(self.task, status=replace(self.task.status, container_id=container, reuse=reuse)))
@@ -156,7 +158,7 @@ def test_only_a_crash_loop_gives_the_container_up(seconds: float, state: TaskSta
     assert Stage().runs_until_new_container(seconds, state) == runs
 
 
-def test_timeline_has_each_crash_and_says_when_the_container_is_given_up() -> None:
+def test_timeline_has_each_crash_and_says_where_the_old_files_are() -> None:
     stage = Stage()
     found = []
     for _ in range(5):
@@ -164,7 +166,41 @@ def test_timeline_has_each_crash_and_says_when_the_container_is_given_up() -> No
         stage.end(1)
         found += [event.details for event in events.between(before, stage.state)]
         stage.start()
-    assert found == [(), (), (), (), ("its container keeps failing, so the next task gets a new one",)]
+    assert found[:4] == [(), (), (), ()]
+    reference = found[4][1].partition("swarmpy cp ")[2].partition(":")[0]
+    assert task_targets.resolve(stage.state, reference).id == stage.task.replaces
+
+
+@pytest.mark.parametrize("history", [0, 5])
+def test_old_container_returns_if_a_new_one_fails_alike(history: int) -> None:
+    """An undeclared database is down for a while."""
+    stage = Stage(history=history)
+    first = stage.task
+    trials = []
+    for number in range(1, 162):
+        stage.end(1)
+        stage.start()
+        if stage.task.status.container_id != first.status.container_id:
+            trials.append(number)
+    assert trials == [5, 10, 20, 40, 80, 160]
+    assert stage.task.node_id == first.node_id
+
+
+@pytest.mark.parametrize(
+    ("old_ends", "seconds", "new_ends", "stays"),
+    [
+        (TaskState.FAILED, 61, TaskState.FAILED, True),
+        (TaskState.FAILED, 1, TaskState.COMPLETE, True),
+        (TaskState.COMPLETE, 1, TaskState.COMPLETE, False),
+    ],
+)
+def test_new_container_stays_if_it_does_better(old_ends, seconds: float, new_ends, stays: bool) -> None:
+    stage = Stage()
+    stage.end(100)
+    stage.start()
+    assert stage.runs_until_new_container(1, old_ends) == 4
+    trial = stage.end(seconds, new_ends)
+    assert stage.offered == (trial.id if stays else trial.replaces,)
 
 
 def test_exit_with_0_counts_after_a_crash() -> None:
@@ -192,7 +228,7 @@ def test_restart_that_never_becomes_healthy_gives_the_container_up() -> None:
     stage.start(TaskState.STARTING)
     stage.put(Put(replace(stage.task, health=TaskHealth(action="stop"))))
     stage.report(stage.task, TaskState.FAILED)
-    assert stage.task.in_place is None
+    assert stage.offered == ()
 
 
 def test_container_is_reached_through_its_last_task() -> None:

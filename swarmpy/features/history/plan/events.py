@@ -13,6 +13,7 @@ from swarmpy.features.history.plan.pause_events import pauses, withheld_repairs
 from swarmpy.features.history.plan.route_events import path_moves, route_events
 from swarmpy.features.history.plan.volume_events import volume_moves
 from swarmpy.model import status_text
+from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Node, Object, Release, Service, Task, UpdateStatus
@@ -243,10 +244,17 @@ def _tasks(old: ClusterState, new: ClusterState) -> Iterator[Event]:
         if kill and node:
             text = "out of memory: the memory guard killed a task"
             event = replace(event, kind=MEMORY, variant="guard", text=text, details=_details(*kill))
-        if in_place.is_given_up(new, service, task):
-            text = "its container keeps failing, so the next task gets a new one"
-            event = replace(event, variant=f"{event.variant} given up", details=(*event.details, text))
+        if in_place.is_set_aside(new, service, task):
+            event = _with_container_set_aside(event, task.status.container_id[:SHORT_ID_LENGTH])
         yield event
+
+
+def _with_container_set_aside(event: Event, container: str) -> Event:
+    details = (
+        "its container keeps failing, so the next task tries a new one, which stays if it does better",
+        f"to fetch files from the old one: swarmpy cp {container}:PATH .",
+    )
+    return replace(event, variant=f"{event.variant} {container}", details=(*event.details, *details))
 
 
 def _unhealthy(old: ClusterState, new: ClusterState) -> Iterator[Event]:

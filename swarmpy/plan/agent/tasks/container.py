@@ -199,6 +199,14 @@ def _move_interface_sysctls(
     )
 
 
+def bridge_options(body: Mapping[str, Any]) -> Mapping[str, str] | None:
+    """Return a create request's driver options on the default bridge, or None if it has other networks."""
+    if body["HostConfig"].get("NetworkMode", "bridge") != "bridge":
+        return None
+    endpoints = body.get("NetworkingConfig", {}).get("EndpointsConfig", {})
+    return dict(endpoints.get("bridge", {}).get("DriverOpts", {}))
+
+
 def _set_first_network(body: dict[str, Any], connections: tuple[Connection, ...]) -> None:
     if not connections:
         return

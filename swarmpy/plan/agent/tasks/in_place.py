@@ -49,9 +49,8 @@ def offer(now: int, node_state: WorkerState, local: LocalTask) -> Offer | None:
 
 
 def _is_usable(owner: LocalTask, container: Container) -> bool:
-    """A container with an error has failed to start, and Engine 29 would run it without its networks."""
     is_being_removed = owner.unassigned or owner.assigned.desired is TaskState.REMOVE
-    return (container.alive or container.state == "exited") and not (container.error or is_being_removed)
+    return (container.alive or container.state == "exited") and not is_being_removed
 
 
 def _is_interchangeable(node_state: WorkerState, old: LocalTask, new: LocalTask) -> bool:

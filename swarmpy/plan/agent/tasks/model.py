@@ -243,6 +243,9 @@ class TakeOver:
     log_folders: tuple[str, ...] = ()
     hooks_passed: int = 0
     """The `post_start` hooks that have run in the container. As under Compose, a restart repeats none."""
+    devices: Request = NOTHING
+    bridge: Mapping[str, str] | None = None
+    """The driver options on the Engine's default bridge, if the container belongs there."""
 
 
 @dataclass(frozen=True, slots=True)

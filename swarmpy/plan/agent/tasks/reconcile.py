@@ -38,7 +38,7 @@ from swarmpy.plan.agent.tasks import (
     namespaces,
     readiness,
 )
-from swarmpy.plan.agent.tasks.container import create_body, grace_period, template_context
+from swarmpy.plan.agent.tasks.container import bridge_options, create_body, grace_period, template_context
 from swarmpy.plan.agent.tasks.model import (
     Action,
     Cancel,
@@ -107,10 +107,12 @@ def after_error(
     Until a container runs, `docker system prune` can remove it and its image, networks and volumes. That is
     not the task's failure, so it is prepared again from the pull and uses no restart attempt. A container
     that conflicts with itself, because an earlier start was cut short or failed, is recreated once. So is one
-    that cannot be taken over.
+    that cannot be taken over. One that was taken over stays, since a new one may be refused alike.
     """
     if isinstance(action, TakeOver):
         return msgspec.structs.replace(local, unstartable_id=action.container_id)
+    if isinstance(action, Start) and action.reuse:
+        return msgspec.structs.replace(local, engine_error=error)
     unstartable_id = action.container_id if isinstance(action, Start) else local.unstartable_id
     if missing and not isinstance(action, Pull) and local.repairs < MAX_REPAIRS:
         return msgspec.structs.replace(
@@ -489,7 +491,9 @@ def _plan_takeover(
     connections = tuple(
         dataclasses.replace(one, network=private_networks.of_task(one.network, first)) for one in connections
     )
-    return (TakeOver(local.id, offer.container.id, task.name, connections, lookup, folders, hooks),)
+    devices, bridge = _device_request(local), bridge_options(body)
+    key = offer.container.id
+    return (TakeOver(local.id, key, task.name, connections, lookup, folders, hooks, devices, bridge),)
 
 
 def _has_payloads(node_state: WorkerState, local: LocalTask) -> bool:
@@ -528,9 +532,7 @@ def _plan_created(
         return (_report_error(now, local, f"the container {container.id} was replaced", container),)
     is_stale = container.id == local.unstartable_id or namespaces.joins_another(node_state, local, container)
     if is_stale or not _is_connected(local, node_state, container):
-        if container.is_inherited:  # it has run, so its volumes may have data
-            return (image_volumes.removal(now, local, msgspec.structs.replace(container, state="exited")),)
-        return (Remove(local.id, container.id),)  # e.g. the daemon died between create and connect
+        return (_plan_unstartable(now, local, container, is_stale),)
     if local.assigned.desired < TaskState.RUNNING:
         ready = _next_status(now, local, TaskState.READY, "prepared", container)
         return (Report(local.id, ready),) if state < TaskState.READY else ()
@@ -552,6 +554,14 @@ def _plan_created(
     if state >= TaskState.STARTING:
         return (start,)
     return Report(local.id, _next_status(now, local, TaskState.STARTING, "starting", container)), start
+
+
+def _plan_unstartable(now: int, local: LocalTask, container: Container, is_stale: bool) -> Action:
+    if not container.is_inherited:
+        return Remove(local.id, container.id)  # e.g. the daemon died between create and connect
+    if is_stale:  # it has run, so its volumes may have data
+        return image_volumes.removal(now, local, msgspec.structs.replace(container, state="exited"))
+    return _report_error(now, local, container.error or "the container has lost a network", container)
 
 
 def _is_leaving(node_state: WorkerState, container: Container, volumes: tuple[str, ...]) -> bool:
