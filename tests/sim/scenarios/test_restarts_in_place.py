@@ -111,3 +111,21 @@ def test_container_that_its_own_files_keep_from_starting_is_replaced() -> None:
         assert old.incarnation == 5
 
     run_scenario(scene)
+
+
+def test_container_outlasts_refusals_that_a_new_one_meets_too() -> None:
+    async def scene(cluster: ClusterScenario) -> None:
+        await deploy(cluster, "named")
+        [(home, old)] = running(cluster)
+        for box in cluster.sim.machines.values():
+            box.dockerd.start_failure_rate = 1
+        home.dockerd.exit_container(old, 137)
+        await until(
+            cluster, lambda: any(one.in_place and one.in_place.exits == 7 for one in cluster.latest.tasks)
+        )
+        for box in cluster.sim.machines.values():
+            box.dockerd.start_failure_rate = 0
+        await settle(cluster)
+        assert container_ids(cluster) == {old.id}
+
+    run_scenario(scene)
