@@ -121,3 +121,11 @@ async def test_a_new_stack_gets_only_what_the_run_needs_and_composes_reading(
     assert {one.name for one in state.services} == {"shop_web", "my_blog_app", *others}
     assert state.service_named("my_blog_app").view.task_template.container.env == ("NAME=quoted",)
     assert reading.of_stack(state, "my_blog") == "compose"
+
+
+async def test_a_misspelled_stack_starts_no_second_copy_of_a_deployed_project(rig, prepare):
+    with pytest.raises(CommandError, match="may be that of stack shop: run shop_seed, or"):
+        await prepare("shpo_seed")
+    assert [one.name for one in rig.control.current.services] == ["shop_web"]
+    assert await prepare("staging_seed", **{"compose-file": ["compose.yaml"]}) == "staging_seed"
+    assert await prepare("staging_seed") == "staging_seed"

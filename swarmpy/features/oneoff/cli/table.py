@@ -44,7 +44,6 @@ GROUP = CommandGroup(
             ),
             examples={
                 "Open a console that outlasts deployments": "swarmpy run shop_web bin/rails console",
-                "Prepare a volume before the first deployment": "swarmpy run matrix_synapse generate",
                 "Repair the data of a service that crashes": "swarmpy run --hold --entrypoint sh shop_db",
             },
         ),

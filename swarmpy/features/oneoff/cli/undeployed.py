@@ -67,10 +67,12 @@ def _split(client: Client, parsed: ParsedArgs, follows: set[str]) -> tuple[str, 
             f"service {name} not found: name it STACK_{name}, where STACK is the name that you give to "
             "'swarmpy stack deploy'"
         )
-    stacks = {item["Spec"]["Labels"].get(NAMESPACE_LABEL) for item in client.get("/services")}
+    stacks = _deployed_keys(client)
     fitting = [stack for stack, key in found.items() if key in keys] or list(found)
     fitting = [stack for stack in fitting if stack in stacks] or fitting
     if len(fitting) == 1:
+        if fitting[0] not in stacks and not parsed.get_list("compose-file"):
+            _check_first_stack(fitting[0], found[fitting[0]], keys, stacks)
         return fitting[0], found[fitting[0]]
     if fitting and found[fitting[0]] in keys:
         raise CommandError(
@@ -80,6 +82,29 @@ def _split(client: Client, parsed: ParsedArgs, follows: set[str]) -> tuple[str, 
     raise CommandError(
         f"service {name} not found: see 'swarmpy service ls', or name its Compose file with -c"
     )
+
+
+def _deployed_keys(client: Client) -> dict[str, set[str]]:
+    """Return the keys of each stack's services."""
+    stacks: dict[str, set[str]] = {}
+    for spec in (item["Spec"] for item in client.get("/services")):
+        if stack := spec["Labels"].get(NAMESPACE_LABEL):
+            stacks.setdefault(stack, set()).add(spec["Name"].removeprefix(f"{stack}_"))
+    return stacks
+
+
+def _check_first_stack(stack: str, key: str, keys: set[str], stacks: dict[str, set[str]]) -> None:
+    """Refuse a new stack of a project that runs already. Raises CommandError.
+
+    A misspelled name would otherwise start a second database, which stays, and may share the first's folder.
+    """
+    others = [other for other, deployed in stacks.items() if deployed <= keys]
+    if others and key in keys:
+        other = min(others)
+        raise CommandError(
+            f"there is no stack {stack}, and the Compose file may be that of stack {other}: run "
+            f"{other}_{key}, or name the file with -c to begin stack {stack}"
+        )
 
 
 def _keys_in_file(parsed: ParsedArgs) -> set[str]:
