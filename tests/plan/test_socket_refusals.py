@@ -98,6 +98,13 @@ def test_it_outlasts_a_crash_but_not_a_new_version(ops):
     assert problems(ops) == []
 
 
+def test_it_outlasts_an_update_that_keeps_the_task(ops):
+    [task] = ops.running(tool(ops).id)
+    ops.push(FILE.replace("volumes:", "deploy: {placement: {constraints: [node.labels.a!=b]}}, volumes:"))
+    assert [one.id for one in ops.running(tool(ops).id)] == [task.id]
+    assert problems(ops)
+
+
 def test_ignoring_replaces_no_task_and_outlasts_commits_until_it_is_ended(ops):
     [task] = ops.running(tool(ops).id)
     ops.submit(cures(ops)[0])

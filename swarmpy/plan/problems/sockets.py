@@ -6,6 +6,7 @@ from swarmpy.model.api_calls import MAX_REFUSED_CALLS
 from swarmpy.model.objects import Service
 from swarmpy.plan import api_socket
 from swarmpy.plan.admission.default_labels import REFUSALS, SOCKET
+from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.problem_types import Facts, Problem
 from swarmpy.plan.problems.risks import of_service
 from swarmpy.plan.releases.history import stack_of
@@ -21,12 +22,21 @@ def refusal_problems(facts: Facts) -> Iterator[Problem]:
         spec = service.requested.view
         if api_socket.access_mode(spec.task_template.container) != api_socket.READ_ONLY:
             continue
-        tasks = (one for one in facts.state.tasks_of(service.id) if one.spec_version >= service.spec_version)
-        calls = sorted({call for task in tasks for call in task.status.refused_calls})[:MAX_REFUSED_CALLS]
+        calls = _refused_calls(facts.state, service)[:MAX_REFUSED_CALLS]
         if calls and not REFUSALS.is_on(spec):
             detail = f"its read-only Docker socket has refused {', '.join(calls)}"
             fix = f"if it works all the same, run '{_ignoring(service)}'. {_widening(facts.state, service)}"
             yield of_service("docker-socket", service, "Docker calls refused", detail, fix)
+
+
+def _refused_calls(state: ClusterState, service: Service) -> list[str]:
+    calls: set[str] = set()
+    for task in (one for one in state.tasks_of(service.id) if one.status.refused_calls):
+        if task.spec_version > service.spec_version or not is_dirty(
+            service, task, state.nodes.get(task.node_id)
+        ):
+            calls.update(task.status.refused_calls)
+    return sorted(calls)
 
 
 def _ignoring(service: Service) -> str:
