@@ -5,10 +5,13 @@ import shlex
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.api.volumes import catalog
+from swarmpy.features.git.port import LoadOptions
 from swarmpy.model.commands import CreateService
 from swarmpy.model.labels.compose import DOCKER_READING_LABEL, LABEL
-from swarmpy.model.objects import ComposeReading, Volume
+from swarmpy.model.objects import ComposeReading, Follow, FollowSettings, Volume
 from swarmpy.model.specs import compact_json
+from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.levels import FEATURE_LEVEL, PREVIOUS_LEVEL
 from swarmpy.state.changes import Put
 from tests.features.stacks.api_harness import LABELS, finish, stack
@@ -199,3 +202,26 @@ async def test_a_dependency_that_a_run_has_started_makes_no_choice(rig, in_proje
     await rig.control.submit(CreateService(id="db", spec=compact_json(spec)))
     code, output = await in_project(*DEPLOY)
     assert (code, "Without it:" in output) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("label", "expected"),
+    [("com.docker.compose.project", AS_COMPOSE), ("com.docker.stack.namespace", AS_DOCKER)],
+)
+async def test_a_volume_from_before_the_cluster_has_the_reading_of_what_made_it(
+    deploy, rig, tmp_path, monkeypatch, label, expected
+):
+    async def find_volumes(*_, **__):
+        return [LocalVolume(name="shop_data", labels={label: "shop"})]
+
+    monkeypatch.setattr(catalog, "find_volumes", find_volumes)
+    (tmp_path / "app.env").write_text('API_KEY="abc"\n')
+    assert (await deploy(text=f"{BASE}\nvolumes: {{data: {{}}}}"))[0] == 0
+    assert spec_of(rig).task_template.container.env[0] == expected[0]
+
+
+async def test_a_deployment_by_hand_chooses_no_file_for_the_commits_of_a_followed_stack(rig, in_project):
+    rig.control.evolve([Put(Follow(id="shop", branch="main", settings=FollowSettings(branch="main")))])
+    assert (await in_project(*DEPLOY, "-c", "compose.yaml", "-c", "compose.override.yaml"))[0] == 0
+    state = rig.control.current
+    assert not LoadOptions.of(state, state.follows["shop"], FollowSettings(), "c1").reads_override

@@ -23,6 +23,7 @@ from swarmpy.model.text import without_passwords
 
 History = dict[str, Any]
 """The reply of `GET /releases`."""
+_COMPOSE_PROJECT_LABEL = "com.docker.compose.project"
 
 
 class Files:
@@ -81,7 +82,10 @@ class Files:
         return Reading(stored == "compose", stored == "compose", keeps, deployed)
 
     def _has_volume(self, client: Client) -> bool:
-        """Return whether a node has one of the files' volumes, which the cluster may never have used."""
+        """Return whether a node has one of the files' volumes, which the cluster may never have used.
+
+        One that `docker compose` has created does not count: its data depends on Compose's reading.
+        """
         names = set()
         for reading in (Reading(), Reading(env_files=False, variables=False, keeps="everything")):
             with suppress(compose.ComposeError):  # the next load reports it
@@ -91,8 +95,8 @@ class Files:
         if not names:
             return False
         listing = client.get(VOLUMES)
-        holders = (listing, *listing["unreachable"])
-        return any(volume["name"] in names for holder in holders for volume in holder["volumes"])
+        volumes = (volume for holder in (listing, *listing["unreachable"]) for volume in holder["volumes"])
+        return any(one["name"] in names and _COMPOSE_PROJECT_LABEL not in one["labels"] for one in volumes)
 
     def _ask(self, error: UnchosenOverride) -> str:
         return "\n".join(

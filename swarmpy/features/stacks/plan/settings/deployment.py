@@ -70,8 +70,11 @@ def with_flags(
 def with_override(
     state: ClusterState, settings: StackSettings, choice: OverrideChoice | None
 ) -> StackSettings:
-    """Return the settings after a deployment that has made this choice, if any. Raises InvalidArgument."""
-    if choice is None or not levels.gate_is_open(state):
+    """Return the settings after a deployment that has made this choice, if any. Raises InvalidArgument.
+
+    In a followed stack, a deployment by hand lasts only until the next commit, so it chooses nothing.
+    """
+    if choice is None or is_followed(state, settings.id) or not levels.gate_is_open(state):
         return settings
     if not all(map(_FILE_NAME.fullmatch, (choice.base, choice.override))):
         raise InvalidArgument("invalid Override: use the names of Compose's default files")
