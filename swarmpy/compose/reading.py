@@ -25,6 +25,8 @@ class Reading:
     keeps: Keeps = "nothing"
     deployed: Mapping[str, Json] = field(default_factory=dict, repr=False)
     """The specs of the stack's services, by name."""
+    inherited: frozenset[str] = frozenset()
+    """The names of a preview's new services that have Docker's reading in production."""
 
     @property
     def is_complete(self) -> bool:
@@ -36,9 +38,9 @@ class Reading:
         if self.keeps != "deployed":
             return self.keeps == "everything"
         spec = self.deployed.get(service)
-        if spec is None or not may_have_docker_reading(spec.get("Labels") or {}):
-            return False
-        return evidence is None or evidence(spec)
+        if spec is None:
+            return service in self.inherited
+        return may_have_docker_reading(spec.get("Labels") or {}) and (evidence is None or evidence(spec))
 
 
 def container_of(spec: Json) -> Json:

@@ -47,6 +47,8 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     compose_env_files: bool = False
     has_compose_reading: bool = False
     keeps: Keeps = "nothing"
+    inherited_reading: frozenset[str] = frozenset()
+    """For a preview, its names for the services that have Docker's reading in production."""
     reads_override: bool = False
     """Whether `stack deploy` has chosen the override file for the stack."""
     provided: dict[str, str] = {}
@@ -89,6 +91,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
             compose_env_files=status.origin_of(state, follow).compose_env_files,
             has_compose_reading=(follow.parent or follow.id) in state.compose_readings,
             keeps=reading.keeps(state, follow.parent or follow.id),
+            inherited_reading=reading.inherited(state, follow),
             reads_override=override is not None and override.is_read,
             provided={preview_hosts.VARIABLE: follow.host} if follow.parent else {},
             withheld=variables.credentials(settings) if follow.parent else frozenset(),

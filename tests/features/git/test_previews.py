@@ -7,15 +7,19 @@ from msgspec.structs import replace
 
 from swarmpy.features.git.plan import deployment, preview_grants, preview_hosts, preview_specs, previews
 from swarmpy.features.git.plan.builds import Section
+from swarmpy.features.stacks.plan import reading
 from swarmpy.features.stacks.plan.copies import references
 from swarmpy.features.stacks.plan.deploy import StackError
 from swarmpy.model import commands as c
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import ROUTES_LABEL, dependencies
 from swarmpy.model.labels.routes import parse_host
-from swarmpy.model.objects import Certificate
+from swarmpy.model.objects import Certificate, ComposeReading
 from swarmpy.state.changes import Put
+from tests.features.git.commits import commits
 from tests.features.git.plan_harness import CART, REPOSITORY, SETTINGS, Harness, plan, service
+
+__all__ = ["commits"]
 
 OWN = "feature-cart.preview.test"
 API = "feature-cart--api.preview.test"
@@ -158,3 +162,22 @@ def test_a_refusal_advises_only_grants_that_share_nothing(h):
     message = caught.value.error.message
     assert "bind=/srv/shop, which a preview would share" in message
     assert message.endswith("follow --preview-grant capability=IPC_LOCK --preview-grant managers shop")
+
+
+def test_a_new_preview_reads_each_service_as_production_does(commits, monkeypatch):
+    command = "serve ${SWARMPY_PREVIEW_HOST:-live} && b"
+    text = f"services:\n  web: {{image: 'web:1', command: '{command}', entrypoint: []}}\n"
+    commits.put(Put(ComposeReading(id="s")))
+    with monkeypatch.context() as patch:
+        patch.setattr(reading, "keeps", lambda *_: "everything")  # as during the upgrade
+        commits.push(text)
+    commits.follow(previews="cart", preview_domain="p.test")
+    commits.push(f"{text}  new: {{image: 'web:1', entrypoint: []}}\n")
+    [preview] = (one.id for one in commits.state.follows if one.parent)
+    for _ in range(2):
+        commits.push((commits.folder / "compose.yaml").read_text() + "# again\n", stack=preview)
+        web, new = (
+            commits.state.service_named(f"{preview}_{key}").view.task_template.container
+            for key in ("web", "new")
+        )
+        assert (web.command, web.args[2:], new.command) == ((), ("&&", "b"), ("",))

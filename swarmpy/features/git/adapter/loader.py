@@ -156,6 +156,7 @@ def _load_files(options: LoadOptions, env_files: StoredEnvFiles, problems: Probl
                 variables=options.has_compose_reading,
                 keeps=options.keeps,
                 deployed=options.deployed,
+                inherited=options.inherited_reading,
             ),
             reads_override=options.reads_override,
             problems=problems,

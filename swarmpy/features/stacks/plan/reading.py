@@ -9,8 +9,8 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.labels import NAMESPACE_LABEL
-from swarmpy.model.labels.compose import Keeps, is_from_compose
-from swarmpy.model.objects import ComposeReading
+from swarmpy.model.labels.compose import Keeps, is_from_compose, may_have_docker_reading
+from swarmpy.model.objects import ComposeReading, Follow
 from swarmpy.model.specs import service_view
 from swarmpy.plan import levels
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
@@ -43,6 +43,16 @@ def keeps(state: ClusterState, stack: str) -> Keeps:
         return "everything"
     record = state.compose_readings.get(stack)
     return "nothing" if record and record.is_complete else "deployed"
+
+
+def inherited(state: ClusterState, follow: Follow) -> frozenset[str]:
+    """Return a preview's names for the services that have Docker's reading in production.
+
+    A branch gets no values of production to compare with, so such a service begins with all of that reading.
+    """
+    services = owned(state, SERVICE, follow.parent) if follow.parent else ()
+    kept = (one.name for one in services if may_have_docker_reading(one.requested.view.labels))
+    return frozenset(follow.id + name.removeprefix(follow.parent) for name in kept)
 
 
 def check_gate(state: ClusterState) -> None:
