@@ -15,6 +15,8 @@ from swarmpy.compose.reading import Evidence, Json, container_of
 from swarmpy.compose.scope import NAME_KEY
 from swarmpy.compose.shortforms import published_range
 from swarmpy.model.labels import lifecycle_hooks
+from swarmpy.model.labels.engine_options import CGROUP
+from swarmpy.model.syntax.grammar import normalize_capability
 
 Decide = Callable[[str, Evidence | None], bool]
 """Given a key of the service, returns whether its value keeps Docker's reading."""
@@ -33,6 +35,7 @@ def settle(key: str, service: Section, context: Context) -> None:
     _settle_hooks(service, keeps, context)
     _settle_ports(service, keeps)
     _settle_memory(service, keeps)
+    _settle_isolation(service, keeps)
     _settle_env_files(service, keeps)
 
 
@@ -116,6 +119,22 @@ def _settle_memory(service: Section, keeps: Decide) -> None:
         section[key] = section.get(key, Section(service.at("mem_reservation"))).clone()
         section = section[key]
     section.setdefault("memory", service.pop("mem_reservation"))
+
+
+def _settle_isolation(service: Section, keeps: Decide) -> None:
+    """Docker skips `cgroup`, and the capabilities that are dropped beside ALL."""
+
+    def lacks_cgroup(spec: Json) -> bool:
+        return CGROUP.label not in (container_of(spec).get("Labels") or {})
+
+    def drops_nothing(spec: Json) -> bool:
+        return not container_of(spec).get("CapabilityDrop")
+
+    if service.get("cgroup") == "private" and keeps("cgroup", lacks_cgroup):
+        del service["cgroup"]
+    added, dropped = ({*map(normalize_capability, service.get(key, ()))} for key in ("cap_add", "cap_drop"))
+    if "ALL" in added and dropped > {"ALL"} and keeps("cap_drop", drops_nothing):
+        del service["cap_drop"]
 
 
 def _settle_env_files(service: Section, keeps: Decide) -> None:

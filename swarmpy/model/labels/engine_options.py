@@ -29,6 +29,9 @@ class Option(NamedTuple):
         return re.fullmatch(self.pattern, text, re.ASCII) is not None
 
 
+CGROUP = Option(
+    "cgroup", "HostConfig.CgroupnsMode", "host|private", "use host or private", lambda text: text == "host"
+)
 SOFT_MEMORY_LIMIT = Option(
     "mem_reservation", "HostConfig.MemoryReservation", r"[1-9][0-9]{0,17}", "use bytes", lambda _: False
 )
@@ -38,13 +41,7 @@ OPTIONS = (
         "ipc", "HostConfig.IpcMode", "host|none|shareable", "use host or none", lambda text: text == "host"
     ),
     Option("uts", "HostConfig.UTSMode", "host", "use host", bool),
-    Option(
-        "cgroup",
-        "HostConfig.CgroupnsMode",
-        "host|private",
-        "use host or private",
-        lambda text: text == "host",
-    ),
+    CGROUP,
     Option("userns_mode", "HostConfig.UsernsMode", "host", "use host", bool),
     Option("runtime", "HostConfig.Runtime", r"\w[\w.-]{0,99}", "name a runtime of the Engine", bool),
     Option(
