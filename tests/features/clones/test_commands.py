@@ -80,6 +80,21 @@ def test_a_cloned_service_lives_and_is_read_as_its_source():
     run(script)
 
 
+def test_a_clone_reads_the_override_file_that_its_source_has_chosen(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "compose.yaml").write_text("services: {web: {image: 'app:1', environment: [PW=default]}}")
+    (tmp_path / "compose.override.yaml").write_text("services: {web: {environment: [PW=real]}}")
+
+    async def script(cluster):
+        deploy = "stack deploy -q --resolve-image=never"
+        await cluster.cli(f"{deploy} -c compose.yaml -c compose.override.yaml shop")
+        await cluster.cli("stack clone -q shop staging")
+        await cluster.cli(f"{deploy} staging")
+        assert cluster.view("staging_web").task_template.container.env == ("PW=real",)
+
+    run(script)
+
+
 def test_overwrite_keeps_the_clones_code_and_prints_a_way_back():
     async def script(cluster):
         await cloned(cluster)

@@ -14,7 +14,7 @@ from swarmpy.features.stacks.plan.copies.mounts import MAX_NAME, own_name
 from swarmpy.features.stacks.plan.deploy import OptionalKeys, Stack, Step
 from swarmpy.features.stacks.plan.deploy.model import File
 from swarmpy.features.stacks.plan.releases.run_once import runs_once
-from swarmpy.features.stacks.plan.settings import deployment
+from swarmpy.features.stacks.plan.settings import deployment, stored
 from swarmpy.model.commands import CreateFile
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.kinds import NETWORK, REGISTRY
@@ -81,6 +81,7 @@ def build(
     )
     added = [_with_service(clone, views, flag) for flag in flags]
     settings = deployment.with_flags(state, clone.id, added, (), is_admin=user is None)
+    settings = deployment.with_override(state, settings, stored.of(state, clone.source).override)
     for address, setting in settings.routes.items():
         if address.partition("/")[0] in source_hosts(state, clone):
             raise InvalidArgument(f"invalid --route: {address} is a host of {clone.source}: name another")
