@@ -84,11 +84,11 @@ def passphrase(version: str) -> str:
     return f"written by {version}"
 
 
-def check_out(directory: Path, version: str) -> tuple[str, ...]:
-    """Unpack the release, and return the command prefix that makes a daemon run it."""
+def check_out(directory: Path, version: str, *further: str) -> tuple[str, ...]:
+    """Unpack the release with any `further` paths, and return the command prefix that makes a daemon run it."""
     root = Path(__file__).parents[2]
     paths = ("swarmpy", "docs", "deploy", "requirements.lock")  # the package has links to the last two
-    command = ["git", "archive", COMMITS[version], *paths]
+    command = ["git", "archive", COMMITS[version], *paths, *further]
     archive = subprocess.run(command, cwd=root, check=True, capture_output=True)
     directory.mkdir(exist_ok=True)
     subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)

@@ -8,7 +8,7 @@ import pytest
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import REGISTRY
 from tests.bench_lab import temporary_lab
-from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.cluster import WEB_1, Cluster, wait_until
 from tests.features.git.lab_site import Site
 from tests.features.git.server import Project
 from tests.upgrade import earlier_defaults, release
@@ -17,6 +17,14 @@ pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.ssh, pytest.mark.ti
 
 PASSWORDS = {"ours": '"quoted"', "theirs": '"quoted"', "pushed": "quoted"}
 """By stack. 0.8.0 gave only a followed one Compose's syntax."""
+READ_AS_DOCKER = {
+    "compose.yaml": f"""
+services:
+  web: {{image: "{WEB_1}", command: "sh -c serve && b", entrypoint: [], stop_signal: SIGKILL}}
+""",
+    "compose.override.yaml": "services: {web: {environment: {FROM: laptop}}}",
+}
+"""A command that a new service may not have, and an override file at which a new stack would stop."""
 ASK = """
 import socket, sys
 connection = socket.socket(socket.AF_UNIX)
@@ -44,7 +52,19 @@ def statuses(site, path):
 
 
 def containers(cluster):
-    return {stack: cluster.containers(f"{stack}_watch", "m1") for stack in PASSWORDS}
+    names = {stack: f"{stack}_watch" for stack in PASSWORDS} | {"plain": "plain_web"}
+    return {stack: cluster.containers(name, "m1") for stack, name in names.items()}
+
+
+def deploy_without_flags(cluster):
+    """Deploy the stack `plain` from the working directory, and return the warnings."""
+    folder = cluster.lab.folder / "plain"
+    folder.mkdir(exist_ok=True)
+    for name, text in READ_AS_DOCKER.items():
+        (folder / name).write_text(text)
+    wrapper = cluster.cli[: cluster.cli.index(sys.executable)]
+    there = Cluster(cluster.lab, (*wrapper, "env", "-C", str(folder)))
+    return there.swarmpy("stack", "deploy", "plain", seconds=120).stderr
 
 
 def check_behaviour(site, stack):
@@ -61,6 +81,7 @@ def check_behaviour(site, stack):
 def test_an_upgrade_from_0_8_0_and_the_unchanged_files_restart_nothing(site):
     lab = site.cluster.lab
     earlier_defaults.deploy(site.cluster)
+    deploy_without_flags(site.cluster)
     site.project.push("First", earlier_defaults.files("pushed"))
     site.run("grant", "add", "pushed", "host=pushed.test", "privileged")
     site.follow("pushed")
@@ -78,6 +99,10 @@ def test_an_upgrade_from_0_8_0_and_the_unchanged_files_restart_nothing(site):
     site.run(*earlier_defaults.deployment(lab.folder, "ours"))  # adds the labels of a Compose service
     assert "is up to date" in site.run(*earlier_defaults.deployment(lab.folder, "ours"))
     cluster.docker(*earlier_defaults.deployment(lab.folder, "theirs"))
+    warnings = deploy_without_flags(cluster)
+    for part in ("web.command is still read", "web.entrypoint is still read", "this file is not read"):
+        assert part in warnings
+    deploy_without_flags(cluster)
     site.ended("pushed", site.project.push("Second", {"README": "unused"}), "succeeded")
     for stack in PASSWORDS:
         check_behaviour(site, stack)
