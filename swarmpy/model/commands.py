@@ -28,6 +28,7 @@ from swarmpy.model.objects import (
     InternalCA,
     NodeDescription,
     Notification,
+    OverrideChoice,
     RebalanceStatus,
     Receiver,
     Release,
@@ -236,6 +237,13 @@ class RecordComposeReading(Command, frozen=True, kw_only=True, tag="record-compo
 
     stack: str
     is_complete: bool = False
+
+
+class ChooseOverride(Command, frozen=True, kw_only=True, tag="choose-override"):
+    """Store the choice of a `swarmpy run` that begins a stack. A deployment's is part of its release."""
+
+    stack: str
+    choice: OverrideChoice
 
 
 class RunJob(Command, frozen=True, kw_only=True, tag="run-job"):
@@ -1094,6 +1102,7 @@ AnyCommand = (
     | RestartService
     | ConfirmPassword
     | RecordComposeReading
+    | ChooseOverride
     | StartClone
     | ControlUpdate
     | DecideCanary

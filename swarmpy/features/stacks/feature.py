@@ -14,7 +14,7 @@ lazy from swarmpy.features.stacks.api.releases import ReleasesApi
 lazy from swarmpy.features.stacks.leader import ReleaseDriver
 lazy from swarmpy.features.stacks.plan import passwords, reading
 lazy from swarmpy.features.stacks.plan.releases import admission, problems
-lazy from swarmpy.features.stacks.plan.settings import requests
+lazy from swarmpy.features.stacks.plan.settings import deployment, requests
 lazy from swarmpy.manager.leader_loop import LeaderLoop
 lazy from swarmpy.manager.parts import ManagerContext, ManagerPart
 lazy from swarmpy.plan.rules import Rules
@@ -30,7 +30,7 @@ class Stacks(Feature):
     def rules() -> Rules:
         """Return the commands on releases, and the record of other commands in a stack's history."""
         return Rules(
-            commands=(*admission.COMMANDS, *passwords.COMMANDS, *reading.COMMANDS),
+            commands=(*admission.COMMANDS, *passwords.COMMANDS, *reading.COMMANDS, *deployment.COMMANDS),
             amendments=(passwords.remember,),
             recorders=(admission.with_record, reading.end_for_other_clients),
             wrappers=(requests.admit,),

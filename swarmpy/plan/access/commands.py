@@ -149,7 +149,7 @@ def check_rolled_back(state: ClusterState, user: User, stack: str, name: str) ->
 def _own_follow(
     state: ClusterState,
     user: User,
-    command: c.ChangeVariables | c.RequestPoll | c.RequestRun | c.RecordComposeReading,
+    command: c.ChangeVariables | c.RequestPoll | c.RequestRun | c.RecordComposeReading | c.ChooseOverride,
 ) -> None:
     """Check the stack or preview. What follows is deployed by the stack's own user, within its grants."""
     if command.stack not in with_previews(state, user):

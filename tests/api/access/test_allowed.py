@@ -206,7 +206,13 @@ DEPLOYER_COMMANDS = {
     },
     Permission.OWN_IMAGE_NAME: {"record-image", "record-platforms", "untag-image"},
     Permission.OWN_STACK: {"start-clone", "start-release"},
-    Permission.OWN_FOLLOW: {"change-variables", "record-compose-reading", "request-poll", "request-run"},
+    Permission.OWN_FOLLOW: {
+        "change-variables",
+        "choose-override",
+        "record-compose-reading",
+        "request-poll",
+        "request-run",
+    },
 }
 """A viewer may send none."""
 

@@ -8,6 +8,7 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
 from swarmpy.features.oneoff.cli import undeployed
 from swarmpy.features.stacks.plan import reading
+from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model.labels import ISOLATED_LABEL
 from swarmpy.model.objects import Clone
 from swarmpy.state.changes import Put
@@ -129,3 +130,13 @@ async def test_a_misspelled_stack_starts_no_second_copy_of_a_deployed_project(ri
     assert [one.name for one in rig.control.current.services] == ["shop_web"]
     assert await prepare("staging_seed", **{"compose-file": ["compose.yaml"]}) == "staging_seed"
     assert await prepare("staging_seed") == "staging_seed"
+
+
+async def test_only_a_run_that_begins_a_stack_chooses_its_override_file(rig, prepare, tmp_path):
+    (tmp_path / "compose.override.yaml").write_text("services: {seed: {user: ann}}")
+    both = {"compose-file": ["compose.yaml", "compose.override.yaml"]}
+    await prepare(**both)
+    assert stored.of(rig.control.current, "shop").override is None
+    for flags in (both, {"compose-file": ["compose.yaml"]}, {}):
+        await prepare("staging_seed", **flags)
+    assert rig.control.current.service_named("staging_seed").view.task_template.container.user == "ann"

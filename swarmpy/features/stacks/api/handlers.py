@@ -25,7 +25,8 @@ from swarmpy.features.stacks.plan.deploy.model import render_step
 from swarmpy.features.stacks.plan.settings import defaults, deployment, stored
 from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files, with_layer_databases
 from swarmpy.model.bundles import is_plain_path
-from swarmpy.model.commands import CreateNetwork, RecordComposeReading
+from swarmpy.model.commands import ChooseOverride, CreateNetwork, RecordComposeReading
+from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import OverrideChoice, Release
 from swarmpy.model.specs import (
     NetworkSpec,
@@ -38,6 +39,8 @@ from swarmpy.model.specs import (
 from swarmpy.model.warning_keys import MAX_KEYS, about, warning_key
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.roles import DEPLOY, READ
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from swarmpy.state.cluster_state import ClusterState
@@ -200,6 +203,7 @@ class StacksApi:
                 await self._record_reading(stack.name, params)
                 number = await shielded(self._apply(state, stack, params, steps, applied))
                 await self._record_reading(stack.name, params)  # services created outside a release end it
+                await self._record_choice_of_run(state, stack.name, params)
         except stacks.StackError as error:
             return error_response(error, applied)
         return steps_response(steps, release=number, optional=True, kept_images=sorted(stack.kept_images))
@@ -212,6 +216,12 @@ class StacksApi:
             await self._context.submit(
                 RecordComposeReading(stack=name, is_complete=params.reading_is_complete)
             )
+
+    async def _record_choice_of_run(self, before: ClusterState, name: str, params: _DeployBody) -> None:
+        """A run in a deployed stack chooses nothing: it may come from a laptop, with that one's files."""
+        begins_stack = all(service.view.is_temporary for service in owned(before, SERVICE, name))
+        if params.run and params.override and begins_stack and gate_is_open(before):
+            await self._context.submit(ChooseOverride(stack=name, choice=params.override))
 
     async def _apply(
         self,

@@ -101,7 +101,7 @@ class Files:
     def _ask(self, error: UnchosenOverride) -> str:
         return "\n".join(
             [
-                f"{error}. Choose for stack {self._name}; a deployment remembers the choice.",
+                f"{error}. Choose for stack {self._name}; it remembers the choice.",
                 f"With it:    {self._command(error.base, error.override)}",
                 f"Without it: {self._command(error.base)}",
                 "Nothing was changed.",

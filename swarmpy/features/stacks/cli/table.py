@@ -74,7 +74,7 @@ GROUP = CommandGroup(
         _control("abort", "Remove the canaries of a stack, and keep the stable versions", DETACH),
         Command(
             "config",
-            "Print the Compose files merged and interpolated, as this stack or a new one reads them",
+            "Print the merged Compose files as a stack reads them",
             "swarmpy.features.stacks.cli.deploy:config",
             args="[STACK]",
             count=(0, 1),

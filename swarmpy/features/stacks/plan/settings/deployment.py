@@ -8,11 +8,13 @@ from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy.model import Remarks, Stack, StackError
 from swarmpy.features.stacks.plan.settings import report, stored
+from swarmpy.model.commands import ChooseOverride, Result
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import routes
 from swarmpy.model.objects import OverrideChoice, StackSettings
 from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan import levels
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.lookup.routes import taken
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.releases import route_protection
@@ -79,6 +81,11 @@ def with_override(
     if not all(map(_FILE_NAME.fullmatch, (choice.base, choice.override))):
         raise InvalidArgument("invalid Override: use the names of Compose's default files")
     return replace(settings, override=choice)
+
+
+def _choose_override(_now: int, state: ClusterState, command: ChooseOverride) -> Admitted:
+    settings = with_override(state, stored.of(state, command.stack), command.choice)
+    return [*stored.put(state, settings)], Result(id=command.stack)
 
 
 def _check_certificates(settings: StackSettings, hosts: set[str]) -> None:
@@ -202,3 +209,6 @@ def check_routes(state: ClusterState, stack: Stack, removed: Iterable[str]) -> N
 
 def _hosts(found: Mapping[str, ServiceSpec]) -> set[str]:
     return {route.host for spec in found.values() for route in spec.routes}
+
+
+COMMANDS = (Declaration(ChooseOverride, _choose_override, Permission.OWN_FOLLOW, audit=ROUTINE),)
