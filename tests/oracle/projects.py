@@ -6,6 +6,7 @@ Of swarmpy they use only its table of keys. Every project is one that Compose ru
 
 import json
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 from unittest import mock
 
@@ -71,6 +72,12 @@ class Project:
                 base = images.name(file.split(".")[1], "fixed")
                 found[file] = _DOCKERFILE.format(image=base, name=f"{self.name}-{name}")
         return FILES | found
+
+    def write(self, folder: Path, changes: dict[str, str] | None = None) -> None:
+        """Write the project's files, or only the changed ones."""
+        for name, text in (changes or self.files()).items():
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_text(text)
 
 
 def one_of(*choices: Any) -> st.SearchStrategy[Any]:
@@ -430,6 +437,8 @@ def _spread(draw: st.DrawFn, services: dict[str, Json], definitions: Json) -> di
     """Return the Compose files: one, or two that an override, `extends` or `include` joins."""
     whole = {"services": services, **definitions}
     layout = draw(one_of("single", "single", "named", "override", "extends", "include"))
+    if layout == "include" and "settings-variable" in definitions.get("configs", ()):
+        layout = "single"  # Compose refuses an included config that has `environment`
     if layout == "single":
         return {"compose.yaml": whole}
     if layout == "named":

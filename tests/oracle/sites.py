@@ -73,10 +73,7 @@ class Site:
         return done.returncode == 0
 
     def write(self, project: Project, files: dict[str, str]) -> None:
-        for name, text in files.items():
-            path = self._folder / project.name / name
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_text(text)
+        project.write(self._folder / project.name, files)
 
     def publish(self, version: int) -> None:
         self.inside(layout.REGISTRY, lambda: images.publish(self.lab.registry, version))

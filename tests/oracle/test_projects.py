@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from swarmpy.compose.keys import TABLE
-from tests import conventions
+from tests import conventions, docker_compose
 from tests.oracle import projects
 
 NAMED = ("services", "networks", "volumes", "secrets", "configs")
@@ -62,6 +62,20 @@ def test_every_applied_key_is_generated_or_excused():
         path for path in applied - generated if not any(f"{path}.".startswith(f"{key}.") for key in excused)
     ]
     assert sorted(missing) == []
+
+
+@pytest.mark.slow
+@pytest.mark.compose
+def test_compose_accepts_the_projects(tmp_path):
+    for seed in range(100, 125):
+        project = projects.generate(seed)
+        folder = tmp_path / project.name
+        project.write(folder)
+        files = [f"--file={name}" for name in project.selected]
+        command = [docker_compose.PROGRAM, "-p", project.name, *files, "config", "-q"]
+        variables = {"PWD": str(folder), "DOCKER_HOST": f"unix://{tmp_path}/no-engine.sock"}
+        done = subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, f"seed {seed}: {done.stderr}"
 
 
 def test_a_seed_gives_the_same_project_in_another_process():
