@@ -1,8 +1,8 @@
 """Restarts in place: which task takes over the container of an earlier one, with its files.
 
-A restart is a new task as in Swarm, so failures are counted and delayed as for any service. It names the
-tasks that may have the slot's container, and prefers their node. That node decides whether the container can
-be used; see plan/agent/tasks/in_place.py.
+A restart is a new task as in Swarm, so failures are counted as for any service. It names the tasks that may
+have the slot's container, and prefers their node. That node decides whether the container can be used; see
+plan/agent/tasks/in_place.py.
 
 A container's own files can keep it from starting, as a stale PID file does. So can an outside cause, such as
 a database that is down. To tell them apart, a trial task gets a new container after several short runs in a
@@ -37,6 +37,11 @@ def inherit(state: ClusterState, service: Service, old: Task | None) -> InPlace 
         return None
     exits = _count_exits(state, service, old, is_futile)
     return InPlace(predecessors=holders, exits=exits, is_trial=exits == _next_trial(exits - 1))
+
+
+def skips_delay(service: Service, old: Task) -> bool:
+    """Return whether the task's end is no crash loop, so that it restarts at once, as under Compose."""
+    return restarts_in_place(service.view.labels) and old.ran_for >= STABLE_RUN
 
 
 def is_set_aside(state: ClusterState, service: Service, task: Task) -> bool:

@@ -8,7 +8,7 @@ from swarmpy.model.objects import Node, Service, Task
 from swarmpy.plan import pause
 from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.nodes.status import is_active, is_reachable, is_shutting_down, is_usable
-from swarmpy.plan.orchestrator import moves
+from swarmpy.plan.orchestrator import in_place, moves
 from swarmpy.plan.orchestrator.enforcer import ERR_EVICTED, is_evicted
 from swarmpy.plan.orchestrator.restart_policy import follows_owner, last_task, may_restart, memory_backoff
 from swarmpy.plan.orchestrator.resumption import may_stay, retire_resumably
@@ -84,7 +84,8 @@ def _is_frozen(state: ClusterState, service: Service, node_id: str) -> bool:
 def _create_replacement(
     now: int, state: ClusterState, service: Service, slot: Slot, old: Task, reason: str
 ) -> Put:
-    delay = max(restart_delay(state.nodes.get(old.node_id), old), memory_backoff(slot, old))
+    delay = 0 if in_place.skips_delay(service, old) else restart_delay(state.nodes.get(old.node_id), old)
+    delay = max(delay, memory_backoff(slot, old))
     displaced = next((task for task in slot.live if moves.is_displaced(state, task)), None)
     others = (task for task in (*slot.tasks, *slot.removing) if task is not displaced)
     must_wait = delay or not all(is_stopped(state, task) for task in others)

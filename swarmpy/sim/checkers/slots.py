@@ -12,10 +12,11 @@ starts on any Engine. The exceptions are:
 
 from collections.abc import Iterable, Iterator
 
+from swarmpy.model.labels.compose import restarts_in_place
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.nodes.sickness import is_overdue
-from swarmpy.plan.orchestrator import moves
+from swarmpy.plan.orchestrator import in_place, moves
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
@@ -127,6 +128,8 @@ class SlotChecker(Checker):
         node = new.nodes.get(before.node_id)
         if before.id in new.tasks:
             before = new.tasks[before.id]
+        if before.ran_for >= in_place.STABLE_RUN and restarts_in_place(service.view.labels):
+            return
         if not loses_tasks(node) and before.status.state in (
             TaskState.FAILED,
             TaskState.COMPLETE,

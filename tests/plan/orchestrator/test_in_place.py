@@ -75,7 +75,16 @@ def test_restart_stays_on_the_busier_node() -> None:
     stage.create(spec("other", 3, template={"Placement": {"Constraints": [f"node.id=={home}"]}}))
     old = stage.end(100)
     assert (stage.task.node_id, stage.offered) == (home, (old.id,))
-    assert stage.task.desired is TaskState.READY, "the restart delay applies"
+
+
+@pytest.mark.parametrize(
+    ("labels", "seconds", "desired"),
+    [(LABELS, 100, TaskState.RUNNING), (LABELS, 30, TaskState.READY), ({}, 100, TaskState.READY)],
+)
+def test_only_a_short_run_or_a_swarm_service_waits_for_the_restart_delay(labels, seconds, desired) -> None:
+    stage = Stage(labels=labels)
+    stage.end(seconds)
+    assert stage.task.desired is desired
 
 
 @pytest.mark.parametrize("options", [{"labels": {}}, {"gate": False}])
