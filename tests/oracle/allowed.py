@@ -82,12 +82,15 @@ def _is_step_not_due(found: Difference) -> bool:
 
 def _has_declared_mode(found: Difference) -> bool:
     """Compose binds a `file` with the host's mode and owner, and gives any other to the service's `user`."""
-    if not found.aspect.startswith(("file /run/secrets/", "file /settings")):
+    kind, _, path = found.aspect.partition(" ")
+    if kind not in ("file", "content") or not path.startswith(("/run/secrets/", "/settings")):
         return False
     for reference in (*found.keys.get("secrets", ()), *found.keys.get("configs", ())):
         entry = reference if isinstance(reference, dict) else {"source": reference}
         if found.aspect.endswith("/" + entry.get("target", entry["source"]).lstrip("/")):
             mode, user, group = entry.get("mode", 0o444), entry.get("uid", 0), entry.get("gid", 0)
+            if kind == "content":  # the declared mode shuts the service's user out
+                return found.swarmpy is None and not mode & 0o004
             return found.swarmpy == f"regular file {mode:o} {user}:{group}"
     return False
 
