@@ -76,12 +76,12 @@ def test_it_waits_for_the_node_that_has_the_volume(h, db, entry):
     assert h.nodes_of("s_backup") == []
 
 
-def test_both_follow_an_update_without_restarting_the_other(h):
+def test_both_keep_the_images_volume_through_an_update(h):
     backup = {"volumes_from": ["db"]}
     h.up(db={"image": "db:2"}, backup=backup)
-    first = h.task().id
     h.up(db={"image": "db:2", "command": "new"}, backup=backup)
-    assert (h.task().id, h.mounts("db")) == (first, {"/declared": NAME})
+    assert h.mounts() == h.mounts("db") == {"/declared": NAME}
+    first = h.task().id
     h.up(db={"image": "db:2", "command": "new"}, backup=backup | {"deploy": {"labels": {"a": "b"}}})
     assert h.task().id == first
 
@@ -168,3 +168,15 @@ def test_the_label_reaches_no_other_stack(h):
         h.up(DEPLOYER, backup=backup)
     h.up(backup=backup)
     assert h.mounts() == {}
+
+
+@pytest.mark.parametrize("is_job", [False, True])
+def test_a_running_borrower_is_replaced_with_its_lender(h, is_job):
+    backup = {"volumes_from": ["db"], "deploy": {"mode": "replicated-job" if is_job else "replicated"}}
+    h.up(db=DB, backup=backup)
+    first = h.task().id
+    h.up(db=DB | {"deploy": {"labels": {"a": "b"}}}, backup=backup)
+    assert h.task().id == first
+    h.up(db=DB | {"environment": {"A": "b"}}, backup=backup)
+    assert (h.task().id == first) == is_job
+    assert h.task().view.force_update == (0 if is_job else 1)

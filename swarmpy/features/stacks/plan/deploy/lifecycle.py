@@ -1,8 +1,11 @@
-"""Gives the services of a Compose file the labels by which they live as under Compose."""
+"""Lets a Compose file's services live as under Compose: their labels, and the restarts in a deployment."""
 
+from collections.abc import Collection
 from typing import Any
 
+from swarmpy.features.stacks.plan.deploy import jobs
 from swarmpy.features.stacks.plan.deploy.draft import Draft
+from swarmpy.features.stacks.plan.deploy.model import OptionalKeys
 from swarmpy.model.labels import completion, compose
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
@@ -31,7 +34,40 @@ def add_labels(draft: Draft, spec: dict[str, Any]) -> None:
     spec["Labels"] = labels | (spec.get("Labels") or {})
 
 
-def revival(draft: Draft, old: Service, desired: ServiceSpec) -> str:
+def follow_others(draft: Draft, old: Service, spec: dict[str, Any]) -> str:
+    """Make the update replace the tasks where Compose would, although the service itself may be unchanged.
+
+    Return a note with the reason, or "".
+    """
+    keys = draft.stack.optional.get(old.name, OptionalKeys())
+    desired = service_view(compact_json(spec))
+    is_running = any(task.status.state is TaskState.RUNNING for task in draft.state.tasks_of(old.id))
+    lenders = [entry.removesuffix(":ro") for entry in keys.volumes_from]
+    if is_running and not desired.is_job and (lender := _first_replaced(draft, lenders)):
+        spec["TaskTemplate"]["ForceUpdate"] += 1
+        return f"it is replaced with {lender}, whose volumes it has"
+    if dependency := _first_replaced(draft, keys.restart_with):
+        note = f"it restarts after {dependency}, as `depends_on` asks"
+    else:
+        note = _revival(draft, old, desired)
+    if note:  # the tasks keep their containers if nothing else changes
+        spec["TaskTemplate"]["ForceUpdate"] += (
+            RESTART_STEP if compose.restarts_in_place(desired.labels) else 1
+        )
+    return note
+
+
+def _first_replaced(draft: Draft, names: Collection[str]) -> str:
+    """Return the first of these services whose tasks the deployment changes, or ""."""
+    for step in draft.steps:
+        if step.kind != "service" or step.name not in names:
+            continue
+        if step.restarts and not all(map(jobs.is_label, step.differences)):
+            return step.name
+    return ""
+
+
+def _revival(draft: Draft, old: Service, desired: ServiceSpec) -> str:
     """Return a note if a service that has ended is to start again, or "".
 
     As under Compose, a deployment starts one that its `restart` has left down, unless it has completed.
@@ -48,8 +84,3 @@ def revival(draft: Draft, old: Service, desired: ServiceSpec) -> str:
     if desired.task_template.restart_policy.condition not in ("", "any"):
         return ""
     return "it had completed, and from now on is restarted whenever it exits"
-
-
-def restart(spec: dict[str, Any], desired: ServiceSpec) -> None:
-    """Make an update replace the tasks. They keep their containers if nothing else changes."""
-    spec["TaskTemplate"]["ForceUpdate"] += RESTART_STEP if compose.restarts_in_place(desired.labels) else 1

@@ -216,8 +216,7 @@ def _update(draft: Draft, old: Service, spec: dict[str, Any], auth: str, placeme
         )
         raise StackError("service", old.name, Unimplemented(message))
     spec.setdefault("TaskTemplate", {})["ForceUpdate"] = old.view.task_template.force_update
-    if restarted := _restarted_dependency(draft, old.name) or lifecycle.revival(draft, old, desired):
-        lifecycle.restart(spec, desired)
+    restarted = lifecycle.follow_others(draft, old, spec)
     if policy_of(old.view) and policy_of(desired):
         spec["Mode"] = {"Replicated": {}}  # the file's count is only the initial one
     if any(port.host_ip for port in old.view.ports):  # a port without HostIP would otherwise keep its old one
@@ -258,18 +257,6 @@ def _keep_run(draft: Draft, before: ClusterState, job: Service, command: c.Updat
 def _undo_step(draft: Draft, before: ClusterState) -> None:
     draft.state = before
     draft.steps.pop()
-
-
-def _restarted_dependency(draft: Draft, name: str) -> str:
-    """Return a note if the deployment changes the tasks of a dependency with `restart: true`, or ""."""
-    keys = draft.stack.optional.get(name)
-    if keys is None or not keys.restart_with:
-        return ""
-    for step in draft.steps:
-        is_changed = step.restarts and not all(map(jobs.is_label, step.differences))
-        if step.kind == "service" and step.name in keys.restart_with and is_changed:
-            return f"it restarts after {step.name}, as `depends_on` asks"
-    return ""
 
 
 def _reason_to_update(draft: Draft, old: Service, *, is_same_job: bool) -> str:
