@@ -329,7 +329,7 @@ async def test_drift_is_detected_and_repaired(mesh: Lab, place: str, damage: str
 
 RETURN_DRIFTS = (
     "nft flush ruleset",
-    "ip rule del pref 20000",
+    "ip rule del pref 50",
     "ip route flush table 1392508929",
     "sysctl -qw net.ipv4.conf.ing0.rp_filter=1",
 )
@@ -389,9 +389,9 @@ async def test_ingress_node_is_removed(mesh: Lab) -> None:
     balancer, backend, wanted = NftBalancer(), mesh.backends[0], returns(mesh, BACKENDS[0])
     less = replace(wanted, returns=wanted.returns[1:])
     await balancer.apply(backend, less, wanted)
-    assert ip(f"-n {mesh.name(backend)} rule").count("20000:") == 2
+    assert ip(f"-n {mesh.name(backend)} rule").count("\n50:") == 2
     await balancer.apply(backend, SandboxTable(), less)
-    assert "20000:" not in ip(f"-n {mesh.name(backend)} rule")
+    assert "\n50:" not in ip(f"-n {mesh.name(backend)} rule")
     assert "back_zone" not in run_in_netns(backend, libnftables.run, "list ruleset\n")
 
 

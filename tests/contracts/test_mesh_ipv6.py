@@ -422,7 +422,7 @@ async def test_drift_is_detected_and_repaired(mesh: Lab, place: str, damage: str
 
 RETURN_DRIFTS: tuple[Callable[[str], str], ...] = (
     lambda name: "nft flush chain inet swarmpy back_only",
-    lambda name: "ip -6 rule del pref 20000",
+    lambda name: "ip -6 rule del pref 50",
     lambda name: "ip -6 rule del pref 32800",
     lambda name: "ip -6 route flush table 1392508928",
     lambda name: "ip -6 route flush table 1392508929",

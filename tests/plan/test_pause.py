@@ -27,6 +27,7 @@ NOT_REPAIRS = {
         "plan/orchestrator/modes/global_.py",
         "plan/orchestrator/modes/registry.py",
         "plan/orchestrator/modes/replicated.py",
+        "plan/orchestrator/namespaces.py",
         "plan/orchestrator/stop_first.py",
         "plan/orchestrator/update.py",
         "plan/orchestrator/update_pull.py",
