@@ -86,6 +86,22 @@ async def test_it_keeps_it_through_other_changes_while_the_rest_follows(shop):
     assert (shop.digest(), shop.digest("shop_dump")) == (OLD, NEW)
 
 
+@pytest.mark.parametrize(
+    ("image", "keys"),
+    [
+        ("own", "volumes_from: [db], volumes: [/cache]"),
+        ("own", "volumes: ['data:/var/lib/postgresql/data:ro', /cache]"),
+        ("postgres", "volumes: ['data:/var/lib/postgresql/data', /cache]"),
+    ],
+)
+async def test_a_sidecar_on_a_databases_directory_follows_its_tag(shop, image, keys):
+    stack_keys = {"image": image, "keys": PGDATA, "other": f"backup: {{image: backup, {keys}}}"}
+    await shop.up(**stack_keys)
+    shop.newest = NEW
+    await shop.up(**stack_keys)
+    assert (shop.digest(), shop.digest("shop_backup")) == (OLD, NEW)
+
+
 async def test_the_advice_takes_the_newer_image_for_good(shop, rig):
     await shop.up()
     shop.newest = NEW

@@ -12,6 +12,7 @@ from swarmpy.model import storage
 from swarmpy.model.images import canonical_name, pinned_id, pushed_id, repository_of
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.labels import BUILT_LABEL
+from swarmpy.model.labels.volumes import FROM_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import ServiceSpec, compact_json, parse_spec, service_view
@@ -35,17 +36,33 @@ def last_image(state: ClusterState, name: str, old: Service | None, reference: s
 
 
 def reason(state: ClusterState, old: Service | None, spec: ServiceSpec, pull_policy: str) -> str:
-    """Return why a service that is to get `spec` keeps its `last_image`, or "".
-
-    A database is known by its image's name, or by where it mounts its data. A site may have such a mount too.
-    """
+    """Return why a service that is to get `spec` keeps its `last_image`, or ""."""
     if pull_policy:
         return "" if pull_policy == "always" else f"its pull_policy is {pull_policy}"
-    view = old.view if old else spec
-    container = view.task_template.container
-    targets = [] if view.routes else [mount.target for mount in container.mounts]
-    is_database = storage.needs_own_copies(repository_of(container.image), targets)
+    is_database = _is_database(state, old.view if old else spec)
     return "it is a database" if is_database and (old is None or any(data_of(state, old))) else ""
+
+
+def _is_database(state: ClusterState, spec: ServiceSpec) -> bool:
+    """A database is known by its image's name, or by where it writes its data. A site may have such a mount
+    too, and so may a sidecar of a database.
+    """
+    container = spec.task_template.container
+    if _has_database_image(spec):
+        return True
+    if spec.routes or FROM_LABEL in container.labels:
+        return False
+    written = (mount for mount in container.mounts if not mount.read_only)
+    sources = {mount.source for mount in written if storage.is_data_directory(mount.target)}
+    if not sources:
+        return False
+    databases = (service.view for service in state.services if _has_database_image(service.view))
+    taken = {mount.source for view in databases for mount in view.task_template.container.mounts}
+    return bool(sources - (taken - {""}))
+
+
+def _has_database_image(spec: ServiceSpec) -> bool:
+    return storage.needs_own_copies(repository_of(spec.task_template.container.image), ())
 
 
 def data_of(state: ClusterState, service: Service) -> Iterator[tuple[Task, data.Storage]]:
