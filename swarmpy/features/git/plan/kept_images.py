@@ -1,6 +1,7 @@
 """The services that keep their image's digest through a commit: those of any deployment, and a few more."""
 
 from swarmpy.features.git.plan.deployment import Json, Request, image_of, routed_services
+from swarmpy.features.stacks.plan.deploy import OptionalKeys
 from swarmpy.features.stacks.plan.kept_images import data_of, last_image, reason
 from swarmpy.model.images import canonical_name
 from swarmpy.model.objects import Task
@@ -35,7 +36,8 @@ def reasons(owner: Owner, specs: list[Json], request: Request, *, watched: bool)
         old = deployed.get(name)
         own = data_of(owner.state, old) if old else ()
         is_only_writer = not all(_is_shared(owner.state, task, item) for task, item in own)
-        if why := reason(owner.state, old, service_view(compact_json(spec)), policies.get(name, "")):
+        keys = request.optional.get(name, OptionalKeys())
+        if why := reason(owner.state, old, service_view(compact_json(spec)), keys):
             found[name] = why
         elif is_only_writer and moving.isdisjoint(_with_same_variable(request, name)):
             found[name] = "it is the only writer of a volume"

@@ -12,7 +12,6 @@ from swarmpy.model import storage
 from swarmpy.model.images import canonical_name, pinned_id, pushed_id, repository_of
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.labels import BUILT_LABEL
-from swarmpy.model.labels.volumes import FROM_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import ServiceSpec, compact_json, parse_spec, service_view
@@ -35,25 +34,28 @@ def last_image(state: ClusterState, name: str, old: Service | None, reference: s
     return image if pinned_id(image) and canonical_name(image) == canonical_name(reference) else ""
 
 
-def reason(state: ClusterState, old: Service | None, spec: ServiceSpec, pull_policy: str) -> str:
+def reason(state: ClusterState, old: Service | None, spec: ServiceSpec, keys: OptionalKeys) -> str:
     """Return why a service that is to get `spec` keeps its `last_image`, or ""."""
-    if pull_policy:
-        return "" if pull_policy == "always" else f"its pull_policy is {pull_policy}"
-    is_database = _is_database(state, old.view if old else spec)
+    if keys.pull_policy:
+        return "" if keys.pull_policy == "always" else f"its pull_policy is {keys.pull_policy}"
+    is_database = _is_database(state, old.view if old else spec, keys)
     return "it is a database" if is_database and (old is None or any(data_of(state, old))) else ""
 
 
-def _is_database(state: ClusterState, spec: ServiceSpec) -> bool:
+def _is_database(state: ClusterState, spec: ServiceSpec, keys: OptionalKeys) -> bool:
     """A database is known by its image's name, or by where it writes its data. A site may have such a mount
     too, and so may a sidecar of a database.
     """
-    container = spec.task_template.container
     if _has_database_image(spec):
         return True
-    if spec.routes or FROM_LABEL in container.labels:
+    if spec.routes:
         return False
-    written = (mount for mount in container.mounts if not mount.read_only)
-    sources = {mount.source for mount in written if storage.is_data_directory(mount.target)}
+    own = (
+        mount for mount in spec.task_template.container.mounts if mount.target not in keys.inherited_mounts
+    )
+    sources = {
+        mount.source for mount in own if storage.is_data_directory(mount.target) and not mount.read_only
+    }
     if not sources:
         return False
     databases = (service.view for service in state.services if _has_database_image(service.view))
@@ -91,10 +93,10 @@ def applied(state: ClusterState, stack: Stack) -> Stack:
     for text, auth in stack.services:
         spec = service_view(text)
         old = deployed.get(spec.name)
-        policy = stack.optional.get(spec.name, OptionalKeys()).pull_policy
+        keys = stack.optional.get(spec.name, OptionalKeys())
         tag = _pulled_tag(state, spec)
         image = tag and last_image(state, spec.name, old, tag)
-        if not image or not (why := reason(state, old, spec, policy)):
+        if not image or not (why := reason(state, old, spec, keys)):
             services.append((text, auth))
             continue
         services.append((_with_image(text, image, old), auth))
