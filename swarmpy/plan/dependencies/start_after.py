@@ -34,7 +34,7 @@ def deadlines(now: int, state: ClusterState, service: Service) -> dict[str, int]
         return {}
     since = service.held.since
     found = {}
-    for name in dependencies.predecessors(service.requested.view.labels):
+    for name in (*dependencies.predecessors(service.requested.view.labels), *_awaited_lenders(service)):
         if (other := state.service_named(name)) is not None:
             until = min(_deadline(now, state, service, other, since), since + MAX_WAIT)
         else:
@@ -52,7 +52,7 @@ def _deadline(now: int, state: ClusterState, service: Service, other: Service, s
         if worst == "blocked" or _waits_for(state, other, service):
             return 0
         return since + (STALLED_WAIT if worst == "stalled" else MAX_WAIT)
-    if is_owner(service, other.name.lower()) and not _awaits_volumes(service, other):
+    if is_owner(service, other.name.lower()) and other.name not in _awaited_lenders(service):
         return 0  # its node keeps the order, and `other` may need this one's port
     if other.update is not None and other.update.state in PAUSED_STATES:
         return 0
@@ -64,11 +64,11 @@ def _deadline(now: int, state: ClusterState, service: Service, other: Service, s
     return max(_slot_deadline(state, other, slot, since) for slot in slots)
 
 
-def _awaits_volumes(service: Service, other: Service) -> bool:
-    """Return whether a new service borrows volumes of `other`, which are known only once that has run."""
-    return service.awaits_start and other.name in parse_lenders(
-        service.requested.view.task_template.container.labels
-    )
+def _awaited_lenders(service: Service) -> list[str]:
+    """Return the services whose volumes a new service borrows, which are known only once those have run."""
+    if not service.awaits_start:
+        return []
+    return list(parse_lenders(service.requested.view.task_template.container.labels))
 
 
 def _keeps_serving(state: ClusterState, service: Service, task: Task, since: int) -> bool:

@@ -180,3 +180,17 @@ def test_a_running_borrower_is_replaced_with_its_lender(h, is_job):
     h.up(db=DB | {"environment": {"A": "b"}}, backup=backup)
     assert (h.task().id == first) == is_job
     assert h.task().view.force_update == (0 if is_job else 1)
+
+
+def test_a_new_borrower_waits_until_its_lender_runs_whatever_its_condition(h, monkeypatch):
+    backup = {"volumes_from": ["db"], "depends_on": {"db": {"condition": "service_started"}}}
+    with monkeypatch.context() as patch:
+        patch.setattr(h, "settle", h.plan)
+        h.up(db=ON_W2 | {"image": "db:2"}, backup=backup)
+    [lender] = h.tasks(h.state.service_named("s_db").id)
+    h.report(lender, TaskState.STARTING)
+    h.plan()
+    assert h.state.service_named("s_backup").held
+    h.settle()
+    assert h.mounts() == {"/declared": NAME}
+    assert len(h.tasks(h.task().service_id)) == 1
