@@ -7,11 +7,11 @@ from typing import Any
 import msgspec
 
 from swarmpy.compose.scope import IMAGE_LABEL
-from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.labels import NAMESPACE_LABEL, compose
 from swarmpy.model.specs import service_view
 
 _UNORDERED = ("Env", "Secrets", "Configs", "Networks", "Aliases", "Ports", "Ulimits")
-_IGNORED = (NAMESPACE_LABEL, IMAGE_LABEL, "SecretID", "ConfigID", "Platforms", "ForceUpdate")
+_IGNORED = (NAMESPACE_LABEL, IMAGE_LABEL, compose.LABEL, "SecretID", "ConfigID", "Platforms", "ForceUpdate")
 _DEFAULTS = {"Isolation": "default", "Runtime": "container", "Consistency": "default", "Order": "stop-first"}
 _ZERO_OBJECTS = ("VolumeOptions", "BindOptions", "TmpfsOptions", "Healthcheck")
 

@@ -210,7 +210,7 @@ def test_defaults_are_omitted_and_short_forms_used() -> None:
                 "image": "app:1",
                 "ports": ["8080:80"],
                 "volumes": ["data:/d"],
-                "deploy": {"update_config": {"delay": "1m30s"}},
+                "deploy": {"labels": {"io.swarmpy.compose": "false"}, "update_config": {"delay": "1m30s"}},
             }
         },
         "networks": {"default": {}},

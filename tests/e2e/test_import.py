@@ -251,6 +251,8 @@ def test_a_swarmpy_cluster_is_imported(cluster: Cluster, tmp_path: Path) -> None
         file = f"{out}/stacks/standalone.yaml"
         cluster.swarmpy("stack", "deploy", "--detach", "--resolve-image", "never", "-c", file, "standalone")
         assert spec() == expected
+        labels = json.loads(cluster.swarmpy("service", "inspect", "app").stdout)[0]["Spec"]["Labels"]
+        assert labels["io.swarmpy.compose"] == "false"
     finally:
         cluster.swarmpy("service", "rm", "app", check=False)
         cluster.swarmpy("config", "rm", "imported", check=False)

@@ -9,12 +9,14 @@ from swarmpy.compose.export.mounts import file_references, mounts
 from swarmpy.compose.export.source import Json, Source, dig
 from swarmpy.compose.export.values import compact, cpus, duration, size
 from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, IMAGE_LABEL, NAME_KEY, omit_empty
-from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.labels import NAMESPACE_LABEL, compose
 from swarmpy.model.network import fixed
 
 _SECOND = 10**9
 _PUSHED_LABEL, _PUSHED_REPOSITORY = "io.swarmpy.image", "swarmpy.invalid/pushed"
 _PLATFORMS_LABEL = f"{_PUSHED_LABEL}.platforms"
+_AS_IN_SWARM = {compose.LABEL: "false"}
+"""A service that has run as under Swarm goes on so, although `stack deploy` now deploys it."""
 _NODE_ID = re.compile(r"\s*node\.id\s*([=!]=)\s*(\S+)\s*", re.IGNORECASE)
 
 
@@ -45,7 +47,7 @@ def compose_service(key: str, spec: Json, definitions: Definitions, source: Sour
         deploy=compact(
             **_mode(service.child("Mode"), is_scheduled),
             endpoint_mode=endpoint.take("Mode", "vip"),
-            labels=service.pairs("Labels", NAMESPACE_LABEL, IMAGE_LABEL),
+            labels=_AS_IN_SWARM | service.pairs("Labels", NAMESPACE_LABEL, IMAGE_LABEL),
             placement=_placement(task.child("Placement"), source.hostnames()),
             resources=_resources(task.child("Resources")),
             restart_policy=_restart_policy(task.child("RestartPolicy")),

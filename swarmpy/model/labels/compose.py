@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Literal
 
 LABEL = "io.swarmpy.compose"
-"""On every service of such a deployment."""
+"""On every service of such a deployment. A file that sets it to "false" gets none of these labels."""
 IN_PLACE_LABEL = "io.swarmpy.restart-in-place"
 """On those that are no job and have no `deploy.restart_policy`."""
 DOCKER_READING_LABEL = "io.swarmpy.docker-reading"

@@ -65,6 +65,12 @@ def test_which_services_restart_in_place(tmp_path, keys, in_place):
     assert (is_from_compose(labels), restarts_in_place(labels)) == (True, in_place)
 
 
+def test_a_file_can_ask_for_swarms_behaviour(tmp_path):
+    labels = Shop(tmp_path).up(deploy={"labels": {"io.swarmpy.compose": "false"}}).view.labels
+    assert [key for key in labels if key.startswith("io.swarmpy.")] == ["io.swarmpy.compose"]
+    assert not is_from_compose(labels)
+
+
 @pytest.mark.parametrize("keys", [{"restart": "always"}, {"deploy": {"mode": "replicated-job"}}])
 def test_the_first_deployment_after_an_upgrade_starts_no_task(tmp_path, keys):
     shop = Shop(tmp_path)

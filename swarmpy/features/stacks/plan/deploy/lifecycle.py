@@ -22,6 +22,8 @@ def add_labels(draft: Draft, spec: dict[str, Any]) -> None:
     if keys is None or draft.stack.has_stored_specs:
         return
     view = service_view(compact_json(spec))
+    if view.labels.get(compose.LABEL) == "false":
+        return
     labels = {}
     if keys.may_complete and not (view.routes or view.is_job):
         labels[completion.LABEL] = "true"
