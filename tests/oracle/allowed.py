@@ -76,7 +76,8 @@ def _is_step_not_due(found: Difference) -> bool:
     sources = [
         one if isinstance(one, str) else one.get("source", "") for one in found.keys.get("volumes", ())
     ]
-    has_folder = any(source.startswith("./") for source in sources)
+    kept = (source for source in sources if not source.startswith("./app.conf"))  # that one may be sent
+    has_folder = any(source.startswith("./") for source in kept)
     return not (waiting and (has_new_image or has_folder))
 
 

@@ -314,6 +314,8 @@ def _depend(draw: st.DrawFn, service: Json, earlier: dict[str, Json], roles: dic
             service.setdefault("links", []).append(f"{name}:linked-{name}")
         if condition == "started" and replicas(other) == 1 and _chance(draw, 4):
             service["volumes_from"] = [draw(one_of(name, f"{name}:ro"))]
+            if "volumes" in other:  # the Engine cannot pass a tmpfs on, so Compose would fail
+                other["volumes"] = [one for one in other["volumes"] if "/mnt/memory" not in str(one)]
     entries = service.get("depends_on", {}).values()
     if entries and all(entry == {"condition": "service_started"} for entry in entries):
         service["depends_on"] = list(service["depends_on"])

@@ -57,7 +57,8 @@ def hold_notes(now: int, state: ClusterState, service: Service) -> Iterator[str]
 
 def _waits(now: int, state: ClusterState, service: Service) -> list[Wait]:
     ahead = start_after.deadlines(now, state, service)
-    found = [Wait("waiting", f"waiting for {name} to start") for name in ahead]
+    unmet = dict(conditions.unmet(state, service))
+    found = [Wait("waiting", f"waiting for {name} to start") for name in ahead if name.lower() not in unmet]
     found = conditions.waits(now, state, service) + found
     if _awaits_own_run(state, service):
         found.append(Wait("waiting", "waiting for its earlier run to end"))

@@ -432,3 +432,15 @@ def test_a_new_sharer_waits_for_the_owner_whose_volumes_it_borrows(h, monkeypatc
     assert (h.service("app").held is not None) == is_held
     h.settle()
     assert h.together("app")
+
+
+def test_a_deployment_that_starts_a_stopped_owner_restarts_its_sharer(h):
+    """Only then does the sharer run its `post_start` hooks again, as under Compose."""
+    services = {"vpn": {"restart": "no"}, "app": APP}
+    h.up(**services)
+    [task] = h.running(h.service("vpn").id)
+    h.report(task, TaskState.FAILED)
+    h.settle()
+    h.up(**services)
+    assert h.together("app")
+    assert h.service("app").view.task_template.force_update > 0

@@ -11,6 +11,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, service_view
 from swarmpy.plan import levels
+from swarmpy.plan.lookup.namespaces import shared_in
 from swarmpy.plan.lookup.predecessors import RESTART_STEP
 from swarmpy.plan.orchestrator.completion import is_undecided
 from swarmpy.plan.orchestrator.progress import count_finished_slots, final_tasks
@@ -50,6 +51,8 @@ def follow_others(draft: Draft, old: Service, spec: dict[str, Any]) -> str:
         return f"it is replaced with {lender}, whose volumes it has"
     if dependency := _first_replaced(draft, keys.restart_with):
         note = f"it restarts after {dependency}, as `depends_on` asks"
+    elif not is_running and not desired.is_job and _starts_owner(draft, old):
+        note = "it had stopped with the service whose namespaces it shares, and starts again"
     else:
         note = _revival(draft, old, desired)
     if note:  # the tasks keep their containers if nothing else changes
@@ -67,6 +70,15 @@ def _first_replaced(draft: Draft, names: Collection[str]) -> str:
         if step.restarts and not all(map(jobs.is_label, step.differences)):
             return step.name
     return ""
+
+
+def _starts_owner(draft: Draft, sharer: Service) -> bool:
+    """Return whether the deployment starts the stopped service for whose namespaces this one waits."""
+    owner = shared_in(sharer.view.task_template).owner
+    if not owner or count_finished_slots(draft.state, sharer):
+        return False
+    steps = (step for step in draft.steps if step.kind == "service" and step.name.lower() == owner.lower())
+    return any(item.path == "TaskTemplate.ForceUpdate" for step in steps for item in step.differences)
 
 
 def _revival(draft: Draft, old: Service, desired: ServiceSpec) -> str:
