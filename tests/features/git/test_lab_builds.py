@@ -87,7 +87,9 @@ def test_images_are_replaced_only_when_their_inputs_change(site, subtests, tmp_p
     modern = {"compose.yaml": COMPOSE % ", secrets: [token]", "Dockerfile": MODERN, "page": "one "}
 
     with subtests.test("the first commit after an upgrade"):
-        assert "Stack shop is up to date" in push({"README": "1"})
+        before = [task["ID"] for task in cluster.tasks("shop_web")]
+        assert "deploy.labels[io.swarmpy.compose]" in push({"README": "1"})
+        assert [task["ID"] for task in cluster.tasks("shop_web")] == before
     site.run("node", "update", "--availability", "pause", "w1")
     with subtests.test("the worker that can builds"):
         assert "Building shop-web on node w2 with BuildKit" in push(modern)
