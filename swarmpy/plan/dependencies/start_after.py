@@ -52,7 +52,8 @@ def _deadline(now: int, state: ClusterState, service: Service, other: Service, s
         if worst == "blocked" or _waits_for(state, other, service):
             return 0
         return since + (STALLED_WAIT if worst == "stalled" else MAX_WAIT)
-    if is_owner(service, other.name.lower()) and other.name not in _awaited_lenders(service):
+    follows = is_owner(service, other.name.lower()) and not service.view.is_job  # a job would be cut short
+    if follows and other.name not in _awaited_lenders(service):
         return 0  # its node keeps the order, and `other` may need this one's port
     if other.update is not None and other.update.state in PAUSED_STATES:
         return 0

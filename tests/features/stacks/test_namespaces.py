@@ -444,3 +444,16 @@ def test_a_deployment_that_starts_a_stopped_owner_restarts_its_sharer(h):
     h.up(**services)
     assert h.together("app")
     assert h.service("app").view.task_template.force_update > 0
+
+
+def test_a_job_runs_only_after_its_owners_update(h, monkeypatch):
+    """In the old task's namespace, it would be stopped halfway."""
+    job = APP | {"deploy": {"mode": "replicated-job"}}
+    h.up(vpn={}, app=job)
+    with monkeypatch.context() as patch:
+        patch.setattr(h, "settle", h.plan)
+        h.up(vpn={"command": "new"}, app=job | {"command": "new"})
+    assert h.service("app").held
+    h.settle()
+    assert not h.service("app").held
+    assert h.together("app")
