@@ -157,13 +157,11 @@ def _followed_before_its_update(found: Difference) -> bool:
     is_count = found.aspect.startswith(("times started", "times stopped", "times pre_stop"))
     owner = _owner(found.keys)
     is_replaced = any(service == owner for service, _ in found.changed)
-    return (
-        is_count
-        and bool(owner)
-        and is_replaced
-        and found.step.deploys
-        and (found.compose, found.swarmpy) == ("1", "2")
-    )
+    counts = [("1", "2")]
+    if not found.aspect.startswith("times started"):
+        counts.append((None, "1"))  # under Compose it was down, and so is not stopped
+    is_once_more = is_count and (found.compose, found.swarmpy) in counts
+    return is_once_more and bool(owner) and is_replaced and found.step.deploys
 
 
 def _is_name_of_stopped_service(found: Difference) -> bool:
