@@ -5,6 +5,7 @@ from functools import partial
 from swarmpy.api.resources.backup import BackupApi
 from swarmpy.api.resources.ca import CaApi
 from swarmpy.api.resources.canary import CanaryApi
+from swarmpy.api.resources.choices import ChoicesApi
 from swarmpy.api.resources.cron import JobRunsApi
 from swarmpy.api.resources.doctor import DoctorApi
 from swarmpy.api.resources.logs import LogsApi
@@ -34,6 +35,7 @@ HANDLERS: tuple[HandlersFactory, ...] = (
     JobRunsApi,
     RebalanceApi,
     CanaryApi,
+    ChoicesApi,
     SummaryApi,
     DoctorApi,
     StatsApi,

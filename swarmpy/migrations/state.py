@@ -4,7 +4,8 @@ A conversion yields the changes that bring a state to today's format. Each one m
 
 - go by the state's content, and yield nothing for today's format, because it runs again after Raft entries;
 - read and write only the kinds in `INPUTS`, because no other change runs it again;
-- write only what the previous release reads with the same meaning, because that may lead or follow;
+- write only what the previous release reads with the same meaning, because that may lead or follow. Choices
+  are the exception: they are committed only when the gate opens (plan/cluster/upgrade.py);
 - order its changes so that it completes the work after any prefix, because they may fill several entries.
 """
 
@@ -29,7 +30,9 @@ CONVERSIONS: tuple[Conversion, ...] = (
     stack_settings.of_releases,
 )
 """Each sees the result of those before it."""
-INPUTS = frozenset({"cluster", "service", "checkpoint", "release", "release-spec", "follow", "stack-setting"})
+INPUTS = frozenset(
+    {"cluster", "service", "checkpoint", "release", "release-spec", "follow", "stack-setting", "choice"}
+)
 """Most entries change only other kinds, such as tasks, and then cost no conversion."""
 
 
@@ -42,7 +45,7 @@ class Converted:
     state: ClusterState
     """What all other code reads. Its objects have the versions of `stored`, which a leader checks."""
     changes: tuple[Change, ...] = ()
-    """What a leader commits to make `stored` equal to `state`."""
+    """What a leader commits to make `stored` equal to `state`, except for choices."""
 
 
 def convert(stored: ClusterState, earlier: ClusterState | None = None) -> Converted:
@@ -58,7 +61,7 @@ def convert(stored: ClusterState, earlier: ClusterState | None = None) -> Conver
     for conversion in CONVERSIONS:
         if found := list(conversion(state)):
             state = state.with_unstamped(_shared(change, earlier) for change in found)
-            changes += found
+            changes += (change for change in found if change.key[0] != "choice")
     return Converted(stored, state, tuple(changes))
 
 
@@ -69,11 +72,18 @@ def advance(before: Converted, batch: Batch, index: int) -> tuple[Converted, boo
         return before, False
     if gate_is_open(stored) or any(change.key[0] in INPUTS for change in batch.changes):
         return convert(stored, before.state), True
-    if not before.changes:
+    if before.state is before.stored:
         return Converted(stored, stored), True
     state = before.state.with_unstamped(_as_stored(change, stored) for change in batch.changes)
     state = replace(state, version=stored.version, at=stored.at, requests=stored.requests)
     return Converted(stored, state, before.changes), True
+
+
+def readable_by_previous(state: ClusterState) -> ClusterState:
+    """Return a converted state without what waits for the gate. Converting it again brings that back."""
+    if gate_is_open(state):
+        return state
+    return state.with_unstamped(Delete("choice", item.id) for item in state.choices)
 
 
 def _as_stored(change: Change, stored: ClusterState) -> Change:

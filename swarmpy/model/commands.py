@@ -226,6 +226,14 @@ class RestartService(Command, frozen=True, kw_only=True, tag="restart-service"):
     service: str
 
 
+class SetChoices(Command, frozen=True, kw_only=True, tag="set-choices"):
+    """POST /swarmpy/v1/choices. Each of `choices` is KIND[=VALUE], for the service or stack `name`."""
+
+    name: str
+    choices: tuple[str, ...]
+    remove: bool = False
+
+
 class ConfirmPassword(Command, frozen=True, kw_only=True, tag="confirm-password"):
     """POST /swarmpy/v1/services/{id}/confirm-password. `service` is a full ID."""
 
@@ -1100,6 +1108,7 @@ AnyCommand = (
     | UpdateService
     | AutoscaleService
     | RestartService
+    | SetChoices
     | ConfirmPassword
     | RecordComposeReading
     | ChooseOverride

@@ -19,6 +19,7 @@ from swarmpy.model.objects import (
     Build,
     Certificate,
     Checkpoint,
+    Choices,
     Clone,
     ComposeReading,
     Config,
@@ -294,6 +295,7 @@ COMPOSE_READING: Kind[ComposeReading] = Kind(
     "compose-reading", ComposeReading, lambda item: item.id, plural="compose_readings"
 )
 CLONE: Kind[Clone] = Kind("clone", Clone, lambda item: item.id, redacted=("basic_auth",))
+CHOICES: Kind[Choices] = Kind("choice", Choices, lambda item: item.id)
 SNAPSHOT: Kind[Snapshot] = Kind("snapshot", Snapshot, lambda item: item.id)
 PLACEMENT: Kind[SnapshotPlacement] = Kind(
     "snapshot-placement", SnapshotPlacement, lambda item: item.id, plural="snapshot_placements"
@@ -349,6 +351,7 @@ REGISTRY: dict[str, Kind[Any]] = {
         COMPOSE_READING,
         STACK_SETTINGS,
         CLONE,
+        CHOICES,
     )
 }
 """By name, in the order in which snapshots store them."""

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from swarmpy.migrations.state import readable_by_previous
 from swarmpy.model.commands import JoinNode
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, Unavailable
 from swarmpy.model.ids import random_id
@@ -71,7 +72,8 @@ async def prepare(
         feature_level=FEATURE_LEVEL,
     )
     renewed = with_new_tokens(cluster, deps.entropy.token)
-    state = request.state.with_changes([Put(renewed)], request.state.version, request.state.at)
+    state = readable_by_previous(request.state)
+    state = state.with_changes([Put(renewed)], state.version, state.at)
     state = restore(deps.clock.now(), state, manager, address, request.grace, rules_of(deps.features))
     if not request.force:
         await _require_managers_gone(deps, request.state, identity)

@@ -20,6 +20,7 @@ from swarmpy.model.objects import (
     Address,
     AnyObject,
     Certificate,
+    Choices,
     Cluster,
     Image,
     Network,
@@ -39,6 +40,7 @@ from swarmpy.model.specs.defaults import service_with_defaults, swarm_with_defau
 from swarmpy.plan.canary import notes as canary_notes
 from swarmpy.plan.cron.notes import changed_runs, run_fields
 from swarmpy.plan.declaration import ROUTINE
+from swarmpy.plan.lookup.choices import unpacked
 from swarmpy.plan.orchestrator.failures import failure_message, is_failure
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.rules import Rules
@@ -147,7 +149,7 @@ def _describe(
             yield entry, change
 
 
-def _describe_change(  # noqa: PLR0911  one for each kind
+def _describe_change(  # noqa: C901, PLR0911  one for each kind
     state: ClusterState, old: Any, new: Any, command: c.AnyCommand | None
 ) -> Iterable[AuditEntry]:
     match new or old:
@@ -161,6 +163,8 @@ def _describe_change(  # noqa: PLR0911  one for each kind
             return _cluster(old, new)
         case Certificate():
             return _certificate(old, new)
+        case Choices():
+            return [_choices(old, new)]
         case Address():
             return _address(state, old, new)
         case User() if isinstance(command, c.SessionCommand | c.UpdateCluster):
@@ -363,6 +367,14 @@ def _grants(old: Any, new: Any) -> AuditEntry:
     before, after = (set(item.grants if item else ()) for item in (old, new))
     changed = {"added": ",".join(sorted(after - before)), "removed": ",".join(sorted(before - after))}
     return AuditEntry("stack grants updated", {"stack": (new or old).id, **changed})
+
+
+def _choices(old: Any, new: Any) -> AuditEntry:
+    before, after = (
+        {f"{one.kind.name}={one.value}".removesuffix("=") for one in unpacked(item)} for item in (old, new)
+    )
+    changed = {"added": ",".join(sorted(after - before)), "removed": ",".join(sorted(before - after))}
+    return AuditEntry("choices updated", {(new or old).scope: (new or old).name, **changed})
 
 
 def _session(user: User, command: c.AnyCommand) -> list[AuditEntry]:

@@ -45,6 +45,7 @@ class Permission(Enum):
     OWN_STACK = auto()
     OWN_FOLLOW = auto()
     OWN_DATA = auto()
+    OWN_CHOICES = auto()
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,7 @@ from swarmpy.model.objects import (
     Build,
     Certificate,
     Checkpoint,
+    Choices,
     Clone,
     Cluster,
     ComposeReading,
@@ -97,6 +98,7 @@ class ClusterState:
     checkpoints: Table[Checkpoint] = field(default_factory=Table)
     bind_sources: Table[BindSource] = field(default_factory=Table)
     stack_settings: Table[StackSettings] = field(default_factory=Table)
+    choices: Table[Choices] = field(default_factory=Table)
     requests: RequestCache = field(default_factory=RequestCache)
     indexes: Mapping[IndexName, Index[Any]] = field(default_factory=lambda: dict.fromkeys(_INDEXES, _EMPTY))
 

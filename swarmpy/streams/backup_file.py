@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import msgspec
 
 from swarmpy import __version__
-from swarmpy.migrations.state import convert
+from swarmpy.migrations.state import convert, readable_by_previous
 from swarmpy.model import codec, decoding
 from swarmpy.model.objects import Cluster
 from swarmpy.pki import backup
@@ -54,7 +54,7 @@ def read(data: Data, passphrase: str) -> Backup:
 def encode(state: ClusterState, manifest: Manifest) -> bytearray:
     """Return the plaintext of a backup."""
     text = msgspec.json.encode(manifest)
-    data = serialization.save(state)
+    data = serialization.save(readable_by_previous(state))
     data[:0] = _LENGTH.pack(len(text)) + text
     return data
 

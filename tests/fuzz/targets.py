@@ -107,6 +107,7 @@ from swarmpy.model import (
     acme,
     api_calls,
     bundles,
+    choices,
     codec,
     compression,
     grants,
@@ -1757,6 +1758,15 @@ def route_flags(text: str) -> None:
         return
     assert settings_changes.with_routes(settings, ((service, one) for one in texts)) == settings
     assert not settings_changes.without_routes(settings, settings.routes).routes
+
+
+@target(_joined(*choices.KINDS, "=", "/", "a", "..", "80", " ", "'", "\n"))
+def stored_choices(text: str) -> None:
+    try:
+        kind, value = choices.parse(text)
+    except ValueError:
+        return
+    assert choices.parse(shlex.split(kind.command("web", value))[-1]) == (kind, value)
 
 
 @target(_joined("/python-", "/openssl-", "3", ".", "15", "-", "\n", "a" * 64, pins.OTHER_SOURCE))

@@ -65,6 +65,7 @@ TOP_LEVEL = {
         "Explain the state of a service, or show a timeline of events",
         "swarmpy.cli.commands.system.table",
     ),
+    "set": ("Store a choice for a service or stack, or list them", "swarmpy.cli.commands.system.table"),
     "stats": ("Display live or past resource usage on all nodes", "swarmpy.cli.commands.system.table"),
     "exec": ("Run a command in a task on any node", "swarmpy.cli.commands.task_access.table"),
     "run": ("Run a one-off command in a new task of a service", "swarmpy.features.oneoff.cli.table"),
@@ -110,7 +111,7 @@ EVERYDAY = {
 """What `swarmpy --help` shows first. It only names the other commands."""
 SECTIONS = {
     "Start here": ("status",),
-    "Deploy": ("stack", "service", "route", "secret", "config", "volume", "network", "image", "run"),
+    "Deploy": ("stack", "service", "route", "secret", "config", "volume", "network", "image", "run", "set"),
     "Observe and debug": (
         "dashboard",
         "explain",

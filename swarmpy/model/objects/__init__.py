@@ -13,6 +13,7 @@ from swarmpy.model.objects.addresses import Address
 from swarmpy.model.objects.base import Object
 from swarmpy.model.objects.certificates import AcmeAccount, Certificate, InternalCA, OrderFailure
 from swarmpy.model.objects.checkpoints import Checkpoint, CheckpointPhase
+from swarmpy.model.objects.choices import Choices
 from swarmpy.model.objects.clones import Clone
 from swarmpy.model.objects.cluster import (
     Action,
@@ -173,6 +174,7 @@ __all__ = [
     "Certificate",
     "Checkpoint",
     "CheckpointPhase",
+    "Choices",
     "Clone",
     "Cluster",
     "ComposeReading",
@@ -293,6 +295,7 @@ AnyObject = (
     | StackGrants
     | ComposeReading
     | Clone
+    | Choices
     | StackSettings
     | Receiver
     | Release

@@ -20,6 +20,7 @@ from swarmpy.model.specs import compact_json, file_view, network_view, parse_spe
 from swarmpy.plan.access import specs
 from swarmpy.plan.access.fields import Need
 from swarmpy.plan.access.ownership import Owner, owners, specs_of, stack_of, with_previews
+from swarmpy.plan.admission import choices
 from swarmpy.plan.admission.admit import admit as admit_command
 from swarmpy.plan.declaration import Admitted, Permission
 from swarmpy.plan.rules import Rules
@@ -190,6 +191,19 @@ def _own_data(
             check_volume(state, user, name)
 
 
+def _own_choices(state: ClusterState, user: User, command: c.SetChoices) -> None:
+    own = [Owner(state, stack) for stack in with_previews(state, user)]
+    for kind, name, value in choices.requested(command):
+        if not any(owner.owns_choices(kind.scope, name) for owner in own):
+            raise PermissionDenied(
+                f"{name} is no {kind.scope} of user {user.name}, who deploys {', '.join(user.stacks)}: check "
+                "the name, or ask an admin"
+            )
+        if not kind.for_deployers:
+            needed = kind.command(name, value, remove=command.remove)
+            raise PermissionDenied(f"only an admin can change {kind.name}: ask one to run '{needed}'")
+
+
 RULES: dict[Permission, Rule] = {
     Permission.ADMIN: admin_only,
     Permission.NEW_SERVICE: _new_service,
@@ -204,6 +218,7 @@ RULES: dict[Permission, Rule] = {
     Permission.OWN_STACK: _own_release,
     Permission.OWN_FOLLOW: _own_follow,
     Permission.OWN_DATA: _own_data,
+    Permission.OWN_CHOICES: _own_choices,
 }
 
 

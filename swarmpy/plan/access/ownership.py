@@ -96,6 +96,13 @@ class Owner:
             _overlap(name.lower(), f"{other}_*") for other in self._longer_stacks
         )
 
+    def owns_choices(self, scope: str, name: str) -> bool:
+        """Return whether `name` is the stack, or a service that it has or could have."""
+        if scope == "stack":
+            return name == self.stack
+        service = self.state.service_named(name)
+        return stack_of(service) == self.stack if service else self.owns_name(name)
+
     # ---- volumes
 
     @cached_property

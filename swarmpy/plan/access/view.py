@@ -102,6 +102,12 @@ class Visibility:
         }
         return (item for host in hosts for item in self.state.certificates_of(host))
 
+    def choices(self) -> Iterable[Any]:
+        """Yield the choices of the stacks and of their services."""
+        for item in self.state.choices.rows.values():
+            if any(owner.owns_choices(item.scope, item.name) for owner in self._owners):
+                yield item
+
     def _is_granted(self, kind: str, name: str) -> bool:
         return any(owner.has_grant(Grant(kind, name)) for owner in self._owners)
 
@@ -141,6 +147,7 @@ SELECTORS: dict[str, Selector | None] = {
     "compose-reading": lambda seen: filter(None, map(seen.state.compose_readings.get, seen.stacks)),
     "clone": lambda seen: filter(None, map(seen.state.clones.get, seen.stacks)),
     "stack-setting": lambda seen: filter(None, map(seen.state.stack_settings.get, seen.stacks)),
+    "choice": Visibility.choices,
     "follow": lambda seen: filter(None, map(seen.state.follows.get, seen.stacks)),
     "build": _by_stack("build"),
     "route-health": lambda seen: filter(None, (seen.state.route_health.get(one.id) for one in seen.services)),

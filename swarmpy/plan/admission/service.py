@@ -27,6 +27,7 @@ from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, p
 from swarmpy.plan.admission import (
     api_socket,
     autoscale,
+    choices,
     cron,
     default_labels,
     dependencies,
@@ -100,6 +101,7 @@ def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
     definitions.check(state, None, service)
     created = Put(holds.hold_start(now, service), "service create")
     warnings += api_socket.warnings(None, service, command.spec)
+    warnings += tuple(choices.notes(now, state, service))
     return [created], Result(id=service.id, warnings=warnings + service_warnings(state, None, service))
 
 
@@ -338,7 +340,8 @@ def remove(now: int, state: ClusterState, command: RemoveService) -> Admitted:
     """Admit DELETE /services/{id}. The planners remove the tasks. Raises NotFound."""
     service = _require_service(state, command.service)
     removal = Delete("service", service.id, "service remove")
-    return [removal, *last_images.remember(state, service)], Result(id=service.id)
+    changes = [removal, *last_images.remember(state, service), *choices.after_service_removal(state, service)]
+    return changes, Result(id=service.id)
 
 
 def normalise(raw: dict[str, Any], fallback_name: str = "") -> dict[str, Any]:

@@ -29,7 +29,9 @@ def plan(now: int, state: ClusterState) -> Plan:
     if now < wake_at:
         return Plan(wake_at=wake_at)
     opened = replace(cluster, feature_level=levels.FEATURE_LEVEL)
-    return Plan((Put(opened, f"the upgrade to {levels.VERSION} is complete"),))
+    cause = f"the upgrade to {levels.VERSION} is complete"
+    converted = (Put(item, cause) for item in state.choices if not item.version)  # the log lacks them
+    return Plan((*converted, Put(opened, cause)))
 
 
 def waiting_for(now: int, state: ClusterState) -> list[Node]:

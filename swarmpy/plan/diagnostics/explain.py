@@ -10,6 +10,7 @@ from swarmpy.model.labels.lifecycle_hooks import PRE_STOP
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs import SECOND, endpoint_view
+from swarmpy.plan.admission import choices
 from swarmpy.plan.admission.held_services import hold_notes
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.allocator import ports as published
@@ -67,6 +68,7 @@ NOTES: tuple[Notes, ...] = (
     canary_notes,
     sharing_notes,
     health_notes,
+    choices.notes,
 )
 """The core's own; see `Rules.notes`."""
 

@@ -194,7 +194,7 @@ class PlannerCache:
         for service_id in sorted(checkpoints.changed_services(old, state)):
             self._mark_dirty(service_id, self.services[service_id], ())
         yield from self._sync_nodes(state, nodes)
-        if old.cluster is not state.cluster:
+        if old.cluster is not state.cluster or old.choices is not state.choices:
             self._mark_nodes_dirty(state.nodes.rows)
             for service_id, cached in self.services.items():
                 self._mark_all_dirty(service_id, cached)

@@ -24,6 +24,7 @@ ROUTES = {
         "GET /secrets/{id}",
         "GET /services",
         "GET /services/{id}",
+        "GET /swarmpy/v1/choices",
         "GET /swarmpy/v1/explain",
         "GET /swarmpy/v1/follows",
         "GET /swarmpy/v1/grants",
@@ -87,6 +88,7 @@ ROUTES = {
         "POST /services/create",
         "DELETE /services/{id}",
         "POST /services/{id}/update",
+        "POST /swarmpy/v1/choices",
         "POST /swarmpy/v1/configs/{id}/revisions",
         "POST /swarmpy/v1/secrets/{id}/revisions",
         "POST /swarmpy/v1/services/{id}/abort",
@@ -178,6 +180,7 @@ ROUTES = {
 
 DEPLOYER_COMMANDS = {
     Permission.OWN_DATA: {"start-snapshot", "restore-volumes", "cancel-restore"},
+    Permission.OWN_CHOICES: {"set-choices"},
     Permission.NEW_SERVICE: {"create-service"},
     Permission.OWN_SERVICE: {
         "update-service",

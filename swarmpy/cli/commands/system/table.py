@@ -60,6 +60,19 @@ GROUP = CommandGroup(
             },
         ),
         Command(
+            "set",
+            "Store a choice for a service or stack, or list them",
+            "swarmpy.cli.commands.system.choices:set_choices",
+            args="[NAME [KIND[=VALUE]...]]",
+            count=(0, -1),
+            completes="service",
+            flags=(
+                Flag("rm", BOOL, "End the choices; a KIND without a value stands for all of its values"),
+                Flag("format", STRING, "Format output: 'table', 'table TEMPLATE', 'json', or a Go template"),
+            ),
+            examples={"Let a cache start empty on another node": "swarmpy set shop_redis scratch=/data"},
+        ),
+        Command(
             "stats",
             "Display live or past resource usage on all nodes",
             "swarmpy.features.history.cli.stats:stats",

@@ -14,6 +14,7 @@ from swarmpy.model.specs import service_view
 from swarmpy.plan.access.ownership import known_stacks
 from swarmpy.plan.access.roles import calling_user, restricted
 from swarmpy.plan.access.specs import check_stack
+from swarmpy.plan.admission import choices
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
 from swarmpy.plan.releases import history
 from swarmpy.state.changes import Change, Delete, Put
@@ -65,6 +66,7 @@ def _start(
     if release.data is not None and release.data.creates:
         check_new(state, clone.source, clone.id)
         changes += history.drop(state, clone.id, history.releases_of(state, clone.id), set())
+        changes += choices.copied(state, clone.source, clone.id)
         if reading := state.compose_readings.get(clone.source):
             changes.append(Put(ComposeReading(id=clone.id, is_complete=reading.is_complete), "new clone"))
         elif clone.id in state.compose_readings:

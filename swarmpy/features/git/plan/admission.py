@@ -17,6 +17,7 @@ from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SERVICE, USER
 from swarmpy.model.objects import Build, BuildState, Follow, FollowSettings, Release, User
+from swarmpy.plan.admission import choices
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.levels import require_gate
@@ -164,8 +165,10 @@ def _forget(state: ClusterState, follow: Follow, kept: Follow | None = None) -> 
         keys.append(("user", follow.user_id))
     if follow.parent and follow.id in state.grants:
         keys.append(("grant", follow.id))
-    if not kept and follow.id in state.stack_settings and not owned(state, SERVICE, follow.id):
-        keys.append(("stack-setting", follow.id))
+    if not kept and not owned(state, SERVICE, follow.id):
+        keys += (change.key for change in choices.after_stack_removal(state, follow.id))
+        if follow.id in state.stack_settings:
+            keys.append(("stack-setting", follow.id))
     cause = "stack unfollowed"
     last = Put(kept, cause) if kept else Delete("follow", follow.id, cause)
     return [*(Delete(kind, key, cause) for kind, key in keys), last]

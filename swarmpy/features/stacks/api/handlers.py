@@ -23,6 +23,7 @@ from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan import kept_images, port_ranges, ports, reading, temporary
 from swarmpy.features.stacks.plan.deploy.model import render_step
 from swarmpy.features.stacks.plan.settings import defaults, deployment, stored
+from swarmpy.features.stacks.plan.settings.report import choice_items
 from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files, with_layer_databases
 from swarmpy.model.bundles import is_plain_path
 from swarmpy.model.commands import ChooseOverride, CreateNetwork, RecordComposeReading
@@ -124,7 +125,8 @@ class StacksApi:
         state = await self._context.control().read_state()
         name = request.match_info["name"]
         whole = await self._context.unfiltered_control().read_state()
-        listed = [item._asdict() for item in (*deployment.listed(state, name), *defaults.listed(whole, name))]
+        items = (*deployment.listed(state, name), *defaults.listed(whole, name), *choice_items(state, name))
+        listed = [item._asdict() for item in items]
         return render.json_response({"settings": listed, "routed": stored.routed(stored.of(state, name))})
 
     async def check(self, request: web.Request) -> web.Response:

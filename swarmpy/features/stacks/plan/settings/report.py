@@ -5,13 +5,18 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from swarmpy.features.stacks.plan.deploy.diff import differences
+from swarmpy.model.kinds import SERVICE
 from swarmpy.model.labels import routes
 from swarmpy.model.labels.routes import NONE, PROTECTIONS, Route
 from swarmpy.model.objects import Declared, RouteOptions, StackSettings
 from swarmpy.model.specs import ServiceSpec
 from swarmpy.plan.access.masking import is_harmless
+from swarmpy.plan.admission import choices
+from swarmpy.plan.lookup.choices import applying
+from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.settings.routes import NO_SETTING, options
 from swarmpy.plan.settings.specs import routes_in
+from swarmpy.state.cluster_state import ClusterState
 
 _DEFAULTS = dict.fromkeys(routes.EDITABLE, NONE) | {
     "maintenance": "false",
@@ -25,7 +30,7 @@ _VARIABLE = "TaskTemplate.ContainerSpec.Env["
 class Item(NamedTuple):
     """One setting.
 
-    `kind` is route, a route's option, stopped, scaled, suspended, default, reading or override.
+    `kind` is route, a route's option, stopped, scaled, suspended, default, reading, override or choice.
     """
 
     service: str
@@ -60,6 +65,15 @@ def items(settings: StackSettings, specs: Mapping[str, ServiceSpec], *, is_follo
         command = f"swarmpy service update --schedule-suspend false {name}"
         found.append(Item(name, "suspended", "", f"{name} suspended", command))
     return sorted(found, key=lambda item: item.service)
+
+
+def choice_items(state: ClusterState, stack: str) -> Iterator[Item]:
+    """Yield the choices of a stack and of its services, with those that a preview inherits."""
+    names = {("stack", stack), *((item.scope, item.name) for item in choices.of_stack(state, stack))}
+    names.update(("service", service.name) for service in owned(state, SERVICE, stack))
+    for scope, name in sorted(names):
+        for one in applying(state, scope, name):
+            yield Item(name if scope == "service" else "", "choice", "", one.summary, one.removal)
 
 
 def _of_address(

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 from swarmpy.model import codec
 from swarmpy.model.errors import InvalidArgument, Unavailable
 from swarmpy.model.objects import Release, StackSettings
+from swarmpy.plan.admission import choices
 from swarmpy.plan.settings.specs import initial
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -43,14 +44,14 @@ def put(state: ClusterState, settings: StackSettings) -> list[Put]:
 
 
 def after_removal(state: ClusterState, stack: str) -> list[Change]:
-    """Return the change that deletes a removed stack's settings. With a repository, it keeps its routes."""
+    """Delete a removed stack's settings. With a repository, it keeps its routes and its choices."""
     settings = state.stack_settings.get(stack)
     follow = state.follows.get(stack)
-    if settings is None:
-        return []
     if follow and (follow.settings or follow.parent):
-        return [Put(replace(settings, replicas={}, suspended=(), declared={}), "stack removed")]
-    return [Delete("stack-setting", stack, "stack removed")]
+        kept = settings and replace(settings, replicas={}, suspended=(), declared={})
+        return [Put(kept, "stack removed")] if kept else []
+    changes: list[Change] = [Delete("stack-setting", stack, "stack removed")] if settings else []
+    return [*changes, *choices.after_stack_removal(state, stack)]
 
 
 def differ(state: ClusterState, settings: StackSettings | None) -> bool:

@@ -1,0 +1,72 @@
+"""The kinds of choices that `swarmpy set` stores. docs/reference/settings.md has a row for each."""
+
+import posixpath
+import shlex
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Literal
+
+MAX_VALUE_LENGTH = 1024
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChoiceKind:
+    """One kind of choice. A service or stack can have several values of it."""
+
+    name: str
+    scope: Literal["service", "stack"]
+    effect: str
+    """One phrase for listings, in which {} stands for the value."""
+    parse: Callable[[str], str] | None = None
+    """Returns the stored form of a value, or raises ValueError with the reason. None if it takes no value."""
+    for_deployers: bool = False
+    is_inherited: bool = True
+    """Whether previews and new clones get it from their source."""
+
+    def command(self, name: str, value: str = "", *, remove: bool = False) -> str:
+        """Return the command that makes this choice for a service or stack, or that ends it."""
+        choice = f"{self.name}={value}" if value else self.name
+        return f"swarmpy set {'--rm ' if remove else ''}{name} {shlex.quote(choice)}"
+
+
+def absolute_path(text: str) -> str:
+    """Return the normal form of an absolute path. Raises ValueError."""
+    if not text.startswith("/"):
+        raise ValueError("it must be an absolute path")
+    return posixpath.normpath(f"/{text.lstrip('/')}")
+
+
+SCRATCH = ChoiceKind(
+    name="scratch",
+    scope="service",
+    effect="{} is scratch: no task waits for it, and snapshots leave it out",
+    parse=absolute_path,
+    for_deployers=True,
+)
+
+KINDS = {
+    kind.name: kind
+    for kind in (
+        # One on each line.
+        SCRATCH,
+    )
+}
+
+
+def parse(text: str, *, needs_value: bool = True) -> tuple[ChoiceKind, str]:
+    """Return the kind and the stored value of KIND[=VALUE]. Raises ValueError."""
+    name, separator, value = text.partition("=")
+    if len(text) > MAX_VALUE_LENGTH or not text.isprintable():
+        raise ValueError(f"invalid choice: use at most {MAX_VALUE_LENGTH} printable characters")
+    if (kind := KINDS.get(name)) is None:
+        raise ValueError(f"unknown choice {name!r}: use one of {', '.join(sorted(KINDS))}")
+    if kind.parse is None and separator:
+        raise ValueError(f"invalid choice {text!r}: {name} takes no value")
+    if kind.parse is None or not (separator or needs_value):
+        return kind, ""
+    if not value:
+        raise ValueError(f"invalid choice {text!r}: write {name}=VALUE")
+    try:
+        return kind, kind.parse(value)
+    except ValueError as error:
+        raise ValueError(f"invalid choice {text!r}: {error}") from None

@@ -1,0 +1,144 @@
+"""Admission of `swarmpy set`, and what becomes of choices when services and stacks come and go."""
+
+import re
+from collections.abc import Iterator
+
+from swarmpy.model import choices as kinds
+from swarmpy.model.commands import Result, SetChoices
+from swarmpy.model.errors import InvalidArgument, NotFound
+from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.objects import Choices, Service
+from swarmpy.plan.access.ownership import Owner
+from swarmpy.plan.declaration import Admitted, Declaration, Permission
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.lookup.choices import Choice, applying, unpacked
+from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_VALUES = 100
+"""For one service or stack."""
+MAX_UNUSED_NAMES = 100
+"""How many names that nothing has can have choices, for each first word of a name."""
+_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}")
+
+
+def requested(command: SetChoices) -> list[Choice]:
+    """Parse a command. Raises InvalidArgument."""
+    if not _NAME.fullmatch(command.name):
+        raise InvalidArgument(f"invalid name {command.name[:128]!r}: give the name of a service or stack")
+    if not 0 < len(command.choices) <= MAX_VALUES:
+        raise InvalidArgument(f"give 1 to {MAX_VALUES} choices, each as KIND[=VALUE]")
+    try:
+        parsed = [kinds.parse(text, needs_value=not command.remove) for text in command.choices]
+    except ValueError as error:
+        raise InvalidArgument(str(error)) from None
+    return [Choice(kind, command.name, value) for kind, value in parsed]
+
+
+def _set(_now: int, state: ClusterState, command: SetChoices) -> Admitted:
+    given = requested(command)
+    changes: list[Change] = []
+    warnings = []
+    for scope in sorted({one.kind.scope for one in given}):
+        key = f"{scope}/{command.name}"
+        named = [one for one in given if one.kind.scope == scope]
+        before = set(unpacked(state.choices.get(key)))
+        after = _without(before, named) if command.remove else before.union(named)
+        if not command.remove and not _exists(state, scope, command.name):
+            _check_unused_name(state, scope, command.name)
+            warnings.append(
+                f"there is no {scope} {command.name}, so this has no effect until there is: if the name is "
+                f"wrong, run '{named[0].removal}'"
+            )
+        if len(after) > max(MAX_VALUES, len(before)):
+            raise InvalidArgument(
+                f"{command.name} would have over {MAX_VALUES} choices: end some that 'swarmpy set' lists"
+            )
+        if after != before:
+            changes.append(Put(packed(key, after), "set") if after else Delete("choice", key, "set"))
+    return changes, Result(id=command.name, warnings=tuple(warnings))
+
+
+def _without(stored: set[Choice], removed: list[Choice]) -> set[Choice]:
+    """Remove choices. One without a value stands for all of its kind. Raises NotFound."""
+    left = set(stored)
+    for one in removed:
+        matching = {other for other in stored if other.kind is one.kind and one.value in ("", other.value)}
+        if not matching:
+            raise NotFound(
+                f"{one.name} has no such choice of {one.kind.name}: 'swarmpy set' lists those that exist"
+            )
+        left -= matching
+    return left
+
+
+def _exists(state: ClusterState, scope: str, name: str) -> bool:
+    if scope == "stack":
+        return name in state.follows or bool(Owner(state, name).own_services)
+    found = state.service_named(name)
+    return found is not None and found.name == name
+
+
+def _check_unused_name(state: ClusterState, scope: str, name: str) -> None:
+    """Refuse a name of the other scope, and limit the rest. One stack cannot use up another's share."""
+    other = "stack" if scope == "service" else "service"
+    if _exists(state, other, name):
+        example = f"{name}_SERVICE" if scope == "service" else "that of its stack"
+        raise InvalidArgument(f"{name} is a {other}, and this is a choice for a {scope}: use {example}")
+    similar = (one for one in state.choices if one.name.partition("_")[0] == name.partition("_")[0])
+    if (
+        sum(one.name != name and not _exists(state, one.scope, one.name) for one in similar)
+        >= MAX_UNUSED_NAMES
+    ):
+        raise InvalidArgument(
+            f"{MAX_UNUSED_NAMES} unused names like {name} have choices: end some that 'swarmpy set' lists"
+        )
+
+
+def packed(key: str, chosen: set[Choice]) -> Choices:
+    """Return the stored object with the ID `key` and these choices."""
+    values: dict[str, tuple[str, ...]] = {}
+    for kind, value in sorted((one.kind.name, one.value) for one in chosen):
+        values[kind] = (*values.get(kind, ()), value)
+    return Choices(id=key, values=values)
+
+
+def notes(_now: int, state: ClusterState, service: Service) -> Iterator[str]:
+    """Say which choices apply to a service. A new one may have them from an earlier one of its name."""
+    for one in applying(state, "service", service.name):
+        yield f"a setting applies ({one.summary}): '{one.removal}' ends it"
+
+
+def of_stack(state: ClusterState, stack: str) -> list[Choices]:
+    """Return the objects of a stack and of its services, also of those that do not exist now."""
+    owner = Owner(state, stack)
+    return [item for item in state.choices if owner.owns_choices(item.scope, item.name)]
+
+
+def after_service_removal(state: ClusterState, service: Service) -> list[Delete]:
+    """Delete a service's choices, unless its name is its stack's, whose next release may bring it back."""
+    stack = service.view.labels.get(NAMESPACE_LABEL)
+    key = f"service/{service.name}"
+    if (stack and service.name.startswith(f"{stack}_")) or key not in state.choices:
+        return []
+    return [Delete("choice", key, "service removed")] if gate_is_open(state) else []
+
+
+def after_stack_removal(state: ClusterState, stack: str) -> list[Delete]:
+    """Delete a stack's choices. Until the gate opens, conversions derive them, and the log has none."""
+    if not gate_is_open(state):
+        return []
+    return [Delete("choice", item.id, "stack removed") for item in of_stack(state, stack)]
+
+
+def copied(state: ClusterState, source: str, clone: str) -> Iterator[Put]:
+    """Add the choices of a stack to those of its new clone."""
+    names = [one.name for one in Owner(state, source).own_services if one.name.startswith(f"{source}_")]
+    for scope, name in (("stack", source), *(("service", name) for name in names)):
+        key = f"{scope}/{clone}{name.removeprefix(source)}"
+        inherited = {one for one in applying(state, scope, name) if one.kind.is_inherited}
+        if inherited and gate_is_open(state):
+            yield Put(packed(key, inherited.union(unpacked(state.choices.get(key)))), "new clone")
+
+
+COMMANDS = (Declaration(SetChoices, _set, Permission.OWN_CHOICES, gated="stored choices"),)
