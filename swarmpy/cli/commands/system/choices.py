@@ -1,7 +1,7 @@
 """`swarmpy set`: store, end or list choices."""
 
 from swarmpy.cli.format.output import echo, print_list, warn
-from swarmpy.cli.parser.definitions import ArgumentCountError, ParsedArgs
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
 
 _PATH = "/swarmpy/v1/choices"
@@ -18,7 +18,7 @@ def set_choices(parsed: ParsedArgs) -> int:
         echo(parsed.args[0])
         return 0
     if parsed.get_bool("rm"):
-        raise ArgumentCountError("--rm requires a name and at least 1 choice")
+        raise CommandError("--rm needs a name and the choices to end: 'swarmpy set' lists them")
     rows = [
         {
             "Name": one["name"],
