@@ -14,9 +14,10 @@ DEPENDENCY_FOLDERS = frozenset({"node_modules", "vendor", ".venv", "venv", ".nex
 MAX_BIND_BYTES = 10 * 10**9
 """A larger bind mount is in snapshots only if the user includes it."""
 MEMORY_TYPES = frozenset({"ramfs", "tmpfs"})
-_NETWORK_TYPES = frozenset(
-    {"9p", "ceph", "cifs", "davfs", "gfs2", "glusterfs", "lustre", "nfs", "nfs4", "ocfs2", "smb3", "smbfs"}
-)
+_NETWORK_TYPES = frozenset({
+    "9p", "beegfs", "ceph", "ceph-fuse", "cifs", "davfs", "gfs2", "glusterfs", "juicefs", "lustre", "mfs",
+    "nfs", "nfs4", "ocfs2", "rclone", "s3fs", "seaweedfs", "smb3", "smbfs", "sshfs", "virtiofs",
+})  # fmt: skip
 _TEMPORARY = ("/tmp", "/var/tmp")  # noqa: S108 - only compared
 _SCRATCH_TREES = (*_TEMPORARY, "/run", "/var/run", "/var/cache", "/var/log")
 _LOG_NAME = re.compile(r"[/_.]logs?$")
@@ -35,11 +36,18 @@ _HOST_PATHS = frozenset(
 )
 
 
+def is_network(file_system: str) -> bool:
+    """Return whether a type of file system keeps its files on other machines. An unknown one counts as its
+    node's own disk, so a task stays with its data there, and it is no place for that node's backups.
+    """
+    return file_system.removeprefix("fuse.") in _NETWORK_TYPES
+
+
 def is_node_local(driver: str, options: Mapping[str, str]) -> bool:
     """Return whether a volume with this definition keeps its files on a disk of its node."""
-    file_system = options.get("type", "").removeprefix("fuse.")
+    file_system = options.get("type", "")
     has_server = any(option.startswith("addr=") for option in options.get("o", "").split(","))
-    return driver == "local" and not has_server and file_system not in _NETWORK_TYPES | MEMORY_TYPES
+    return driver == "local" and not (has_server or is_network(file_system) or file_system in MEMORY_TYPES)
 
 
 def bound_path(options: Mapping[str, str]) -> str:

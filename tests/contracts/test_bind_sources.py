@@ -6,8 +6,8 @@ import shutil
 
 import pytest
 
-from swarmpy.adapters.linux import bind_sources
 from swarmpy.adapters.linux.bind_sources import HostBindSources
+from swarmpy.model import storage
 from swarmpy.model.streams.bind_sources import Source
 
 
@@ -42,5 +42,5 @@ async def test_copies_of_a_directory_are_equal_until_one_changes(tmp_path):
 
 
 async def test_file_system_type_decides_whether_a_path_is_shared(monkeypatch, tmp_path):
-    monkeypatch.setattr(bind_sources, "NETWORK_FILE_SYSTEMS", {"proc"})
+    monkeypatch.setattr(storage, "_NETWORK_TYPES", {"proc"})
     assert [(await inspect(path)).shared for path in ("/proc/version", tmp_path)] == [True, False]

@@ -18,10 +18,6 @@ MAX_ENTRIES, MAX_ENTRY_BYTES = 500, 64 * 1024
 """How many entries of a directory are hashed, and the size up to which a file in it is read."""
 PLACEHOLDERS = frozenset({"lost+found", ".gitignore", ".gitkeep", ".keep"})
 """Entries that an otherwise empty directory may have."""
-NETWORK_FILE_SYSTEMS = frozenset(
-    {"9p", "beegfs", "ceph", "ceph-fuse", "cifs", "gfs2", "glusterfs", "juicefs", "lustre", "mfs", "nfs"}
-    | {"nfs4", "ocfs2", "rclone", "s3fs", "seaweedfs", "smb3", "sshfs", "virtiofs"}
-)
 MAX_EXAMINED = 20_000
 """How many entries of a directory are searched for databases."""
 _SQLITE_BLOCK = 512
@@ -69,7 +65,7 @@ def _inspect(path: Path, details: bool) -> Source:
         return Source(kind="other")
     if not details:
         return Source(kind="file" if is_file else "directory")
-    shared = file_system_type(path) in NETWORK_FILE_SYSTEMS
+    shared = storage.is_network(file_system_type(path))
     if is_file:
         digest = hashlib.sha256(_content(path, MAX_FILE_BYTES["config"])).hexdigest()
         return Source(kind="file", empty=not found.st_size, shared=shared, digest=digest)
@@ -91,7 +87,7 @@ def _examine(path: Path) -> Source:
     top = (entry for entry in entries if len(entry.relative_to(path).parts) <= _CODE_DEPTH)
     return Source(
         kind=source.kind,
-        shared=file_system_type(path) in NETWORK_FILE_SYSTEMS,
+        shared=storage.is_network(file_system_type(path)),
         databases=tuple(sorted(_printable(one.relative_to(path)) for one in found)[:MAX_DATABASES]),
         has_code=any(entry.name in _PROJECT_FILES or entry.suffix in _CODE_SUFFIXES for entry in top),
     )

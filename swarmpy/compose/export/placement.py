@@ -9,8 +9,8 @@ import shlex
 from dataclasses import dataclass, field
 
 from swarmpy.compose.export.source import Json, Source, dig
+from swarmpy.model.storage import is_node_local
 
-_REMOTE_TYPES = re.compile(r"nfs4?|cifs|smb3?|ceph|glusterfs|tmpfs|fuse.*")
 _SLOT = re.compile(r"\{\{\s*\.Task\.Slot\s*\}\}")
 
 
@@ -58,9 +58,7 @@ def _local_volumes(spec: Json) -> list[str]:
     names = []
     for mount in dig(spec, "TaskTemplate", "ContainerSpec", "Mounts") or ():
         driver = dig(mount, "VolumeOptions", "DriverConfig") or {}
-        options = driver.get("Options") or {}
-        is_remote = _REMOTE_TYPES.fullmatch(options.get("type", "")) or "addr=" in options.get("o", "")
-        is_local = (driver.get("Name") or "local") == "local" and not is_remote
+        is_local = is_node_local(driver.get("Name") or "local", driver.get("Options") or {})
         if (mount.get("Type") or "volume") == "volume" and mount.get("Source") and is_local:
             names.append(mount["Source"])
     return names

@@ -6,7 +6,6 @@ import re
 import secrets
 import shutil
 import stat
-import subprocess
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import ExitStack, aclosing, asynccontextmanager, suppress
 from datetime import UTC, datetime
@@ -16,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from swarmpy.adapters.linux.file_systems import file_system_type
 from swarmpy.features.snapshots.adapter.restic import built_in, exact, extras
 from swarmpy.features.snapshots.adapter.restic.gateway import RcloneGateway
 from swarmpy.features.snapshots.adapter.restic.process import (
@@ -36,6 +36,7 @@ from swarmpy.model import decoding
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import DATA_DIRECTORY, TAG, ResticSnapshot, process_name
 from swarmpy.model.specs import SECOND
+from swarmpy.model.storage import is_network
 from swarmpy.model.streams.snapshots import Lock
 from swarmpy.ports import MAX_CHUNK_BYTES
 
@@ -54,7 +55,6 @@ MAX_EXTRAS_BYTES = 256 << 20
 _NOT_IN_SNAPSHOT = "not found in snapshot"
 _NO_OTHER_PROCESSES = ("unshare", "--pid", "--fork", "--kill-child", "--")
 _PACKS_READ = re.compile(rb"(\d+)\.\d+% +\d+ / \d+ packs")
-_REMOTE_FILE_SYSTEM = re.compile(r"nfs4?|cifs|smb3|ceph|lustre|fuse\.(sshfs|rclone|s3fs|glusterfs|ceph-fuse)")
 
 
 class _Listed(msgspec.Struct):
@@ -113,12 +113,8 @@ def _own_snapshots(listed: Sequence[_Listed], host: str) -> list[ResticSnapshot]
 
 
 def _file_system(path: str) -> str:
-    """Return the type of the file system on which `path` is or would be created, or "". This blocks."""
-    target = next(one for one in (Path(path), *Path(path).parents) if os.path.exists(one))
-    command = ("findmnt", "--noheadings", "--output=FSTYPE", f"--target={target}")
-    with suppress(OSError, subprocess.SubprocessError, IndexError):
-        return subprocess.check_output(command, text=True, timeout=ANSWER_TIMEOUT).split()[-1]  # the topmost
-    return ""
+    """Return the type of the file system on which `path` is or would be created. This blocks."""
+    return file_system_type(next(one for one in (Path(path), *Path(path).parents) if os.path.exists(one)))
 
 
 def _free_space(path: str) -> int:
@@ -202,7 +198,7 @@ class ResticCommands:
         """Return whether the location is a path on anything but a network file system."""
         if not repository.location.startswith("/"):
             return False
-        return not _REMOTE_FILE_SYSTEM.fullmatch(await asyncio.to_thread(_file_system, repository.location))
+        return not is_network(await asyncio.to_thread(_file_system, repository.location))
 
     async def identify(self, repository: Repository) -> str:
         """Return the repository's ID."""
