@@ -370,6 +370,8 @@ def _grants(old: Any, new: Any) -> AuditEntry:
 
 
 def _choices(old: Any, new: Any) -> AuditEntry:
+    if old is new:  # the upgrade commits what its conversion wrote
+        old = None
     before, after = (
         {f"{one.kind.name}={one.value}".removesuffix("=") for one in unpacked(item)} for item in (old, new)
     )

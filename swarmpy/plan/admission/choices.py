@@ -6,12 +6,13 @@ from collections.abc import Iterator
 from swarmpy.model import choices as kinds
 from swarmpy.model.commands import Result, SetChoices
 from swarmpy.model.errors import InvalidArgument, NotFound
+from swarmpy.model.kinds import SERVICE
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Choices, Service
-from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.levels import gate_is_open
-from swarmpy.plan.lookup.choices import Choice, applying, unpacked
+from swarmpy.plan.lookup.choices import Choice, applying, stack_of_name, unpacked
+from swarmpy.plan.lookup.stacks import owned
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -74,7 +75,7 @@ def _without(stored: set[Choice], removed: list[Choice]) -> set[Choice]:
 
 def _exists(state: ClusterState, scope: str, name: str) -> bool:
     if scope == "stack":
-        return name in state.follows or bool(Owner(state, name).own_services)
+        return name in state.follows or bool(owned(state, SERVICE, name))
     found = state.service_named(name)
     return found is not None and found.name == name
 
@@ -111,8 +112,15 @@ def notes(_now: int, state: ClusterState, service: Service) -> Iterator[str]:
 
 def of_stack(state: ClusterState, stack: str) -> list[Choices]:
     """Return the objects of a stack and of its services, also of those that do not exist now."""
-    owner = Owner(state, stack)
-    return [item for item in state.choices if owner.owns_choices(item.scope, item.name)]
+
+    def is_own(item: Choices) -> bool:
+        if item.scope == "stack":
+            return item.name == stack
+        found = stack_of_name(state, item.name)
+        is_free = item.name.startswith(f"{stack}_") and not state.service_named(item.name)
+        return found == stack or (is_free and len(found) < len(stack))
+
+    return list(filter(is_own, state.choices))
 
 
 def after_service_removal(state: ClusterState, service: Service) -> list[Delete]:
@@ -133,7 +141,7 @@ def after_stack_removal(state: ClusterState, stack: str) -> list[Delete]:
 
 def copied(state: ClusterState, source: str, clone: str) -> Iterator[Put]:
     """Add the choices of a stack to those of its new clone."""
-    names = [one.name for one in Owner(state, source).own_services if one.name.startswith(f"{source}_")]
+    names = [one.name for one in owned(state, SERVICE, source) if one.name.startswith(f"{source}_")]
     for scope, name in (("stack", source), *(("service", name) for name in names)):
         key = f"{scope}/{clone}{name.removeprefix(source)}"
         inherited = {one for one in applying(state, scope, name) if one.kind.is_inherited}

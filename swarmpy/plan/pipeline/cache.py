@@ -193,11 +193,20 @@ class PlannerCache:
         self._sync_moves(old, state)
         for service_id in sorted(checkpoints.changed_services(old, state)):
             self._mark_dirty(service_id, self.services[service_id], ())
+        self._sync_choices(old, state)
         yield from self._sync_nodes(state, nodes)
-        if old.cluster is not state.cluster or old.choices is not state.choices:
+        if old.cluster is not state.cluster:
             self._mark_nodes_dirty(state.nodes.rows)
             for service_id, cached in self.services.items():
                 self._mark_all_dirty(service_id, cached)
+
+    def _sync_choices(self, old: ClusterState, state: ClusterState) -> None:
+        """Mark dirty the services that a changed choice may apply to. A preview's name extends its parent's."""
+        names = (key.partition("/")[2] for key in changed_ids(old.choices, state.choices))
+        if prefixes := tuple(name.partition("_")[0] for name in names):
+            for service_id, cached in self.services.items():
+                if cached.service is not None and cached.service.name.startswith(prefixes):
+                    self._mark_all_dirty(service_id, cached)
 
     def _sync_moves(self, old: ClusterState, state: ClusterState) -> None:
         """Mark dirty the services on a node where a volume's move has ended, because a drain waits for it."""

@@ -108,6 +108,7 @@ class VolumeQueue:
         has_changed = old.cluster is not new.cluster or old.snapshots is not new.snapshots
         has_changed = has_changed or old.replicated_volumes is not new.replicated_volumes
         has_changed = has_changed or old.bind_sources is not new.bind_sources
+        has_changed = has_changed or old.choices is not new.choices
         if has_changed or any(_is_held(one) != _is_held(other) for one, other in pairs):
             self.retry_all()
 
