@@ -31,6 +31,8 @@ from swarmpy.model import databases
 _IMAGE = "image"
 _KEPT = "kept"
 _LEFTOVERS = "leftovers"
+_SPARED = "spared"
+"""Marks a volume with files that no image has any more. It stays data if its tasks delete their own."""
 _KEY_PATTERNS = ("*.key", "*.pem", "secret*")
 _MAX_NAMED = 16
 _DATABASE_MARKERS = databases.MARKER_FILES | {"CURRENT"}
@@ -56,9 +58,9 @@ def kept_files(volume: Path, owner: str = "") -> tuple[str, ...]:
     return tuple(Stamps(owner).read(volume, _KEPT, list[str]) or ())
 
 
-def is_written(volume: Path) -> bool:
-    """Return whether a task has added, changed or deleted a file in a volume that only its image declares."""
-    return Stamps().is_written(volume)
+def is_written(volume: Path, owner: str = "") -> bool:
+    """Return whether a task has added, changed or deleted a file."""
+    return bool(Stamps(owner).read(volume, _SPARED, bool)) or Stamps(owner).is_written(volume)
 
 
 def adopt(source: Path | None, volume: Path, image_id: str, owner: str = "") -> None:
@@ -82,11 +84,12 @@ def update(
 ) -> None:
     """Give a volume the files of another image. This consumes `source`.
 
-    Without `removes`, the files that the new image lacks stay, for a task of the old one. In a volume with
-    data, keys stay: a Dockerfile may generate new ones in each build, and the data needs the first.
+    Nothing is deleted from a volume that a task has written to, and its keys are not replaced: a Dockerfile
+    may generate new ones in each build, and the data needs the first. In any other volume, the files that the
+    new image lacks are removed, but without `removes` they stay for a task of the old one.
     """
     stamps = Stamps(owner)
-    run = _Update(stamps, stamps.is_written(volume), removes, mount_points)
+    run = _Update(stamps, volume, is_written(volume, owner), removes, mount_points)
     if image_of(volume, owner) == image_id:  # only its leftovers are due
         run.kept.update(kept_files(volume, owner))
     if source is not None:
@@ -107,6 +110,7 @@ class _Update:
     """One pass over a volume. `shipped` and `source` are the new image's, or None where it has nothing."""
 
     stamps: Stamps
+    volume: Path
     has_data: bool
     removes: bool
     mount_points: Set[str]
@@ -148,7 +152,9 @@ class _Update:
         new = self.stamps.of(shipped) if shipped and not is_directory(shipped) else None
         if old is None or not old.matches(entry):
             self._leave_changed(entry, path, old, new)
-        elif (self.has_data and _is_key(entry, siblings)) or self._has_journal(entry, path, siblings):
+        elif self.has_data and not shipped:
+            self.stamps.write(self.volume, _SPARED, True)
+        elif self.has_data and (_is_key(entry, siblings) or self._has_journal(entry, path, siblings)):
             if new is None or new.digest != old.digest:
                 self._name(path)
         elif shipped and new:
@@ -163,7 +169,7 @@ class _Update:
             return  # a task made it
         with attributes.opened(entry) as directory:
             self.update_directory(source, directory, path)
-        if source is None:
+        if source is None and not self.has_data:
             with suppress(OSError):  # it is not empty
                 entry.rmdir()
 

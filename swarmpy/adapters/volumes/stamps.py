@@ -88,9 +88,9 @@ class Stamps:
 
     def pass_on(self, entry: Path, successor: Path) -> None:
         """Give the file that replaces `entry` the stamps of the other services."""
-        for name in attributes.names(entry):
-            if name.startswith(_STAMP) and name != self._attribute(_STAMP):
-                attributes.write(successor, name, attributes.read(entry, name, Stamp))
+        for name, stamp in _all_stamps(entry).items():
+            if name != self._attribute(_STAMP):
+                attributes.write(successor, name, stamp)
 
     def listed(self, directory: Path) -> set[int]:
         """Return the checksums of a directory's shipped entries."""
@@ -130,18 +130,24 @@ class Stamps:
         return bool(missing)
 
     def is_entry_written(self, entry: Path, path: str) -> bool:
-        """Like `is_written`, for an entry of any type."""
+        """Like `is_written`, for an entry of any type. No task wrote what another service's image shipped."""
         try:
             found = entry.lstat()
             if stat.S_ISDIR(found.st_mode):
                 with attributes.opened(entry) as directory:
                     return self.is_written(directory, path)
-            stamp = self.at(entry, path)
+            stamps = (one for one in _all_stamps(entry).values() if one.place in (None, checksum(path)))
         except FileNotFoundError, NotADirectoryError:  # a task is at work
             return True
         if stat.S_ISSOCK(found.st_mode) or stat.S_ISFIFO(found.st_mode):
             return False
-        return stamp is None or (stamp.size, stamp.modified) != (found.st_size, found.st_mtime_ns)
+        return all((one.size, one.modified) != (found.st_size, found.st_mtime_ns) for one in stamps)
+
+
+def _all_stamps(entry: Path) -> dict[str, Stamp]:
+    """Return the stamps of all services, by attribute."""
+    names = (name for name in attributes.names(entry) if name.startswith(_STAMP))
+    return {name: stamp for name in names if (stamp := attributes.read(entry, name, Stamp))}
 
 
 def _new_stamp(entry: Path, path: str) -> Stamp:
