@@ -8,9 +8,7 @@ from swarmpy.compose.context import VariableUse, display_name
 from swarmpy.compose.project import Project
 from swarmpy.compose.scope import Scope
 from swarmpy.compose.variables import holders, owner_of
-
-_PASSWORD = re.compile(r"(?i:PASSWORD|PASSWD|SECRET)(?![a-z])(?!(?<=[A-Z])[A-Z])")
-"""The end of a word, in SNAKE_CASE or camelCase: PGPASSWORD and secretKey match, but not SECRETARY."""
+from swarmpy.model.credentials import names_password
 
 
 def unset_passwords(project: Project, namespace: str, deployed: Collection[str]) -> dict[str, str]:
@@ -22,7 +20,7 @@ def unset_passwords(project: Project, namespace: str, deployed: Collection[str])
         # A variable that is only passed on stays unset in the container, so the image's default applies.
         if use.is_set or use.has_default or use.text is None:
             continue
-        if any(_PASSWORD.search(name) for key in new for name in _names_in(project, key, use)):
+        if any(names_password(name) for key in new for name in _names_in(project, key, use)):
             found.setdefault(use.name, use.where)
     return dict(sorted(found.items()))
 

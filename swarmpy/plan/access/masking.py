@@ -15,6 +15,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from swarmpy.model import status_text
+from swarmpy.model.credentials import suggests_credential
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Follow, FollowSettings, GitRepository, Service, Task
 from swarmpy.model.specs import ServiceSpec
@@ -42,17 +43,9 @@ _SETTING = re.compile(
     r"|default|prod|production|staging|development|preview|local|test|debug|info|warn|warning|error|json",
     re.IGNORECASE,
 )
-_CREDENTIAL = re.compile(
-    r"PASS|PWD|SECRET|TOKEN|KEY|SALT|CREDENTIAL|(^|_)(PIN|PW|CODE|OTP)($|_)", re.IGNORECASE
-)
 _WORD = re.compile(r"[a-z]{1,10}")
 _PATH = re.compile(r"(?<![\w:/.])\.{0,2}(?:/[\w.-]+)+")
 _ASSIGNMENT = re.compile(r"(?<![\w-])([\w-]+)=[\"']?([^\s\"']+)")
-
-
-def suggests_credential(name: str) -> bool:
-    """Return whether a variable's name is that of a password, a key or the like."""
-    return bool(_CREDENTIAL.search(name))
 
 
 def is_harmless(name: str, value: str) -> bool:

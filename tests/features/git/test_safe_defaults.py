@@ -7,12 +7,12 @@ import pytest
 
 from swarmpy.features.git.adapter import loader
 from swarmpy.features.git.leader.follower import Follower
-from swarmpy.features.git.plan import previews, status, variables
+from swarmpy.features.git.plan import previews, status
 from swarmpy.features.git.port import LoadOptions
 from swarmpy.model import commands as c
+from swarmpy.model.credentials import names_credential, suggests_credential
 from swarmpy.model.objects import EnvSettings
 from swarmpy.model.specs import compact_json
-from swarmpy.plan.access.masking import suggests_credential
 from tests.features.git.commits import commits
 from tests.features.git.plan_harness import CART, REPOSITORY, SETTINGS, Harness, service
 
@@ -41,7 +41,7 @@ def test_a_new_service_needs_its_passwords(commits):
     ],
 )
 def test_which_names_a_preview_must_have(names, expected):
-    assert {variables.names_credential(name) for name in names.split()} == {expected}
+    assert {names_credential(name) for name in names.split()} == {expected}
     assert all(map(suggests_credential, names.split())), "masking is as wide as before"
 
 

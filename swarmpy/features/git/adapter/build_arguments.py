@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 from swarmpy.compose.errors import message
 from swarmpy.features.git.plan.builds import Section
-from swarmpy.features.git.plan.variables import names_credential
 from swarmpy.features.git.port import LoadOptions
+from swarmpy.model.credentials import names_credential
 from swarmpy.plan.access.masking import MIN_SECRET_LENGTH, is_harmless
 
 _FOR_BROWSERS = re.compile(r"PUBLIC|PUBLISHABLE", re.IGNORECASE)

@@ -3,11 +3,9 @@
 import posixpath
 
 from swarmpy.features.stacks.plan.deploy import Bind
+from swarmpy.model.databases import SQLITE_HEADER, SQLITE_SUFFIXES
 from swarmpy.model.project_mounts import below
 from swarmpy.model.specs import ContainerSpec, Mount
-
-_HEADER = b"SQLite format 3\0"
-_SUFFIXES = (".db", ".db3", ".s3db", ".sl3", ".sqlite", ".sqlite3", ".sqlitedb")
 
 
 def content(bind: Bind) -> bytes | None:
@@ -21,13 +19,13 @@ def is_database(bind: Bind, target: str) -> bool:
     """Return whether a source is a SQLite database, or is missing or empty and named like one."""
     data = content(bind)
     if data:
-        return data.startswith(_HEADER)
+        return data.startswith(SQLITE_HEADER)
     if data is None:
         # A missing ./mongo.db that is mounted at /data/db is meant as a folder.
         is_folder = bind.entries or bind.create or not posixpath.splitext(target)[1]
         if is_folder or bind.problem:
             return False
-    return bind.repository_path.lower().endswith(_SUFFIXES)
+    return bind.repository_path.lower().endswith(SQLITE_SUFFIXES)
 
 
 def link_obstacle(container: ContainerSpec, target: str, project_targets: set[str]) -> str:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.git.plan import status
 from swarmpy.model.commands import ChangeVariables
+from swarmpy.model.credentials import names_credential
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import EnvSettings, Follow, FollowSettings
@@ -19,11 +20,6 @@ from swarmpy.state.cluster_state import ClusterState
 
 _NAME = re.compile(r"[\w.\[\]-]{1,250}")
 """What an env file accepts."""
-_WORDS = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
-_CREDENTIAL_WORD = re.compile(
-    r"(?!BYPASS).*(?:PASS|PASSWORD|PASSWD|PASSPHRASE|PASSCODE|PWD|SECRET|TOKEN|KEY|SALT|CREDENTIAL)S?"
-    r"|PIN|PW|OTP"
-)
 
 
 def dotenv_path(files: Sequence[str]) -> str:
@@ -45,14 +41,6 @@ def _store(
     if previews:
         return replace(settings, preview_variables=values, preview_env=unless_default)
     return replace(settings, variables=values, env=unless_default)
-
-
-def names_credential(name: str) -> bool:
-    """Return whether a word of a variable's name ends in PASSWORD, KEY or the like.
-
-    This decides what is refused, so it is narrower than the guess by which values are masked.
-    """
-    return any(_CREDENTIAL_WORD.fullmatch(word.upper()) for word in _WORDS.findall(name))
 
 
 def credentials(settings: FollowSettings) -> frozenset[tuple[str, str]]:
