@@ -43,13 +43,20 @@ class ProjectMounts(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     folders: dict[str, tuple[str, ...]] = {}
     """By name of a mounted volume, the folders that it has when the task starts."""
     placeholders: dict[str, dict[str, bytes]] = {}
-    """For a volume in `folders`, the content by path of the files that it gets while it is new."""
+    """For a volume in `folders`, the content by path of the files that it gets while it is new. Deployments
+    only keep these: committed files are a bundle at `committed_target`.
+    """
     databases: Annotated[dict[str, Database], msgspec.Meta(max_length=MAX_BUNDLES)] = {}
     """By the path of its link in the container."""
 
     def encode(self) -> str:
         """Return the label's value."""
         return msgspec.json.encode(self, order="deterministic").decode()
+
+
+def committed_target(volume: str) -> str:
+    """Return where a container has the committed files of a folder's volume, which its node copies there."""
+    return f"/.swarmpy/folders/{volume}"
 
 
 def parse(text: str) -> ProjectMounts:

@@ -106,7 +106,7 @@ class Volumes(Protocol):
         """Return whether the volume's disk can afford to keep data that no task needs."""
 
     async def create_folders(self, wanted: VolumeFolders) -> None:
-        """Create a volume's missing folders. Any user may write to those, and to a volume that is new."""
+        """Give a volume its folders and committed files. Any user may write to those, and to a new volume."""
 
     async def create_log_folder(self, path: str) -> None:
         """Create a bind source for logs if it is missing. Any user may write to it."""

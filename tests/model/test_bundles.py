@@ -95,3 +95,28 @@ def test_only_a_new_volume_gets_the_placeholders(tmp_path):
     readme.unlink()
     folders.create(str(tmp_path), wanted)
     assert not readme.exists()
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="a new volume belongs to root")
+def test_committed_files_follow_unless_a_task_has_changed_them(tmp_path):
+    volume = tmp_path / "_data"
+    volume.mkdir(0o755)
+
+    def start(text, *names):
+        entries = [Entry(kind="directory"), Entry(path="link", kind="link", data=text)]
+        entries += (Entry(path=name, data=text) for name in names)
+        wanted = VolumeFolders("v", uid=7, committed=tuple(pack(entries)))
+        folders.create(str(volume), wanted)
+        folders.update(volume, wanted, set())
+        assert (volume / "link").readlink().name == text.decode()
+        return {path.name: path.read_text() for path in volume.iterdir() if path.is_file()}
+
+    assert start(b"1", "same", "edited", "deleted") == dict.fromkeys(("same", "edited", "deleted"), "1")
+    (volume / "edited").write_text("own")
+    (volume / "upload").write_text("own")
+    (volume / "deleted").unlink()
+    os.chown(volume / "same", 8, 8)
+    found = start(b"2", "same", "edited", "deleted", "upload", "new")
+    assert found == {"same": "2", "new": "2", "edited": "own", "upload": "own"}
+    assert start(b"1", "same")["same"] == "1"
+    assert os.listdir(tmp_path) == ["_data"]

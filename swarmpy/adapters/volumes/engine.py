@@ -260,6 +260,8 @@ class EngineVolumes:
         if _is_on_disk(volume):
             with volume_errors(f"create the folders of volume {wanted.volume}"):
                 await asyncio.to_thread(folders.create, volume["Mountpoint"], wanted)
+                if wanted.committed and (directory := await self._own_directory(wanted.volume)):
+                    await asyncio.shield(self._image_files.update_committed(directory, wanted))
 
     async def create_log_folder(self, path: str) -> None:
         """Create a bind source for logs if it is missing."""

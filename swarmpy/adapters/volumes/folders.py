@@ -1,13 +1,19 @@
-"""Creates the folders, placeholder files and links in a volume for a project's path. All functions block."""
+"""Creates the folders, committed files and links in a volume for a project's path. All functions block."""
 
 import fcntl
+import hashlib
 import os
 import stat
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
+from swarmpy.adapters.volumes import shipped
+from swarmpy.model import bundles
 from swarmpy.plan.agent.tasks.mounts import VolumeFolders
 
+_COMMIT = "/commit"
+"""The owner of the committed files' stamps. No service has this name."""
 _FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 """Running tasks may put links in the volume, so each directory is opened from its parent's descriptor."""
 
@@ -20,14 +26,26 @@ def create(mountpoint: str, wanted: VolumeFolders) -> None:
         found = os.fstat(root)
         if (found.st_uid, stat.S_IMODE(found.st_mode)) == (0, 0o755) and _is_empty(root):
             _hand_over(root, wanted)
-            for path, data in wanted.placeholders:
+            entries = bundles.unpack(wanted.committed) if wanted.committed else []
+            entries += (bundles.Entry(path=path, data=data) for path, data in wanted.placeholders)
+            for entry in (one for one in entries if one.kind != "directory"):
                 with suppress(NotADirectoryError, FileExistsError):  # a running task has created it
-                    _create_file(root, path, data, wanted)
+                    _create_file(root, entry, wanted)
         for path in wanted.paths:
             with suppress(NotADirectoryError), ExitStack() as opened:  # a file or a link may be in its place
                 _open_path(root, path.split("/"), wanted, opened)
     finally:
         os.close(root)
+
+
+def update(volume: Path, wanted: VolumeFolders, mount_points: set[str]) -> None:
+    """Bring the committed files up to date, as shipped.py does with an image's. Raises OSError."""
+    version = hashlib.sha256(b"".join(wanted.committed)).hexdigest()
+    if shipped.image_of(volume, _COMMIT) != version:
+        with TemporaryDirectory(prefix="swarmpy-commit-", dir=volume.parent) as staging:
+            os.chmod(staging, 0o755)  # noqa: S103  as a new volume is
+            create(staging, wanted)
+            shipped.update(Path(staging), volume, version, _COMMIT, mount_points=mount_points)
 
 
 def link(mountpoint: str, path: str, destination: str) -> None:
@@ -71,16 +89,19 @@ def _open_path(root: int, names: list[str], wanted: VolumeFolders, opened: ExitS
     return directory
 
 
-def _create_file(root: int, path: str, data: bytes, wanted: VolumeFolders) -> None:
+def _create_file(root: int, entry: bundles.Entry, wanted: VolumeFolders) -> None:
     """Create a file that any user may write to: an empty one often stands for a log or a database."""
-    *parents, name = path.split("/")
+    *parents, name = entry.path.split("/")
     with ExitStack() as opened:
         directory = _open_path(root, parents, wanted, opened)
+        if entry.kind == "link":
+            os.symlink(entry.data, name, dir_fd=directory)
+            return
         descriptor = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=directory)
         with open(descriptor, "wb") as file:
-            file.write(data)
+            file.write(entry.data)
             os.fchown(descriptor, wanted.uid, wanted.gid)
-            os.fchmod(descriptor, 0o666)
+            os.fchmod(descriptor, 0o666 | entry.mode)
 
 
 def _hand_over(directory: int, wanted: VolumeFolders) -> None:

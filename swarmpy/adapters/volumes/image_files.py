@@ -15,8 +15,9 @@ from pathlib import Path
 from weakref import WeakValueDictionary
 
 from swarmpy.adapters.docker.client import DockerClient
-from swarmpy.adapters.volumes import files, shipped
+from swarmpy.adapters.volumes import files, folders, shipped
 from swarmpy.model.project_mounts import below
+from swarmpy.plan.agent.tasks.mounts import VolumeFolders
 from swarmpy.ports import EngineError
 from swarmpy.ports.volumes import ImagePath
 
@@ -49,6 +50,11 @@ class ImageFiles:
         if is_due or (removes and await asyncio.to_thread(shipped.has_leftovers, volume, files_of.owner)):
             update = partial(shipped.update, removes=removes, mount_points=await self._mount_points(name))
             await self._apply(update, volume, files_of)
+
+    async def update_committed(self, volume: Path, wanted: VolumeFolders) -> None:
+        """Give a volume a commit's files as if they were an image's. Raises EngineError or OSError."""
+        async with self._locks.setdefault(volume, asyncio.Lock()):
+            await asyncio.to_thread(folders.update, volume, wanted, await self._mount_points(wanted.volume))
 
     async def _mount_points(self, name: str) -> set[str]:
         """Return the paths within a volume at which running containers have other mounts."""

@@ -2,12 +2,13 @@
 
 import json
 import shutil
+import subprocess
 
 import pytest
 from msgspec.structs import replace
 
 from swarmpy import compose
-from swarmpy.features.git.adapter import sources
+from swarmpy.features.git.adapter import ignored, sources
 from swarmpy.features.git.plan import deployment, replacements
 from swarmpy.features.stacks.cli.request import describe_stack
 from swarmpy.features.stacks.plan.deploy import Survey
@@ -49,7 +50,11 @@ class Followed(StackHarness):
             else:
                 path.write_text(text)
         project = compose.load([str(self.folder / compose_file)], environ={})
-        body = describe_stack(project, "s", compose.convert(project, "s"), sources.describe(project))
+        folders = set()
+        if any(name.endswith(".gitignore") for name in files or ()):
+            self.git("init", "-q", "--bare")
+            folders = ignored.folders(self.folder, self.git)
+        body = describe_stack(project, "s", compose.convert(project, "s"), sources.describe(project, folders))
         stack = deployment.checked_stack(self.state, USER, decoding.convert(body, deployment.Request), {})
         found = {
             one.id: dict.fromkeys(stack.replaced_sources, Source()) | self.sources.get(one.hostname, {})
@@ -58,6 +63,12 @@ class Followed(StackHarness):
         replacements.check(self.state, stack, Survey(found))
         fields = ("networks", "files", "binds", "remarks", "user", "prune")
         return self.deploy(*stack.services, **{name: getattr(stack, name) for name in fields})
+
+    def git(self, *words, stdin="", also_ok=0):
+        command = ["git", f"--git-dir={self.folder}.git", "-c", "core.excludesFile=", *words]
+        result = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
+        assert result.returncode in (0, also_ok), result.stderr
+        return result.stdout
 
     def container(self, name):
         return self.state.service_named(f"s_{name}").view.task_template.container

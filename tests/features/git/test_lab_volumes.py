@@ -118,6 +118,7 @@ def test_a_seed_a_folder_for_uploads_and_volumes_over_the_build(
         return len(site.rows("service", "ps", f"board_{service}"))
 
     files = {"Dockerfile": BOARD_IMAGE, "page": "one", "module": "one", "uploads/README.md": "Uploads\n"}
+    files[".gitignore"] = "uploads/*\n!uploads/README.md\n"
     site.project.push("First", files | {"compose.yaml": BOARD})
     site.follow("board", "--route", "web=board.test,port=8080,tls=off")
     with subtests.test("a worker that is stopped from outside is restarted"):
@@ -139,7 +140,8 @@ def test_a_seed_a_folder_for_uploads_and_volumes_over_the_build(
         assert "hides" not in log
         assert "it has completed" not in log
         assert site.run("exec", "board_web", "cat", "/pages/page") == "two"
-        assert "keeps" not in push({"module": "two"})
+        assert "keeps" not in push({"module": "two", "uploads/README.md": "Edited\n"})
+        assert site.run("exec", "board_web", "cat", "/uploads/README.md") == "Edited\n"
         assert site.run("exec", "board_web", "cat", "/node_modules/module", "/uploads/x") == "twox\n"
         assert runs("seed") == 2
     with subtests.test("a server that exits with 0 fails its release"):

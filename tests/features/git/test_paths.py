@@ -1,5 +1,7 @@
 """What the relative bind sources of a commit become, from the Compose file to the stored specs."""
 
+import json
+
 import pytest
 from msgspec.structs import replace
 
@@ -10,6 +12,7 @@ from swarmpy.model import project_mounts
 from swarmpy.model.labels.volumes import LEAVE_LABEL
 from swarmpy.model.objects import StackGrants
 from swarmpy.model.streams.bind_sources import Source
+from swarmpy.plan.levels import PREVIOUS_LEVEL
 from swarmpy.plan.problem_types import Facts
 from swarmpy.state.changes import Put
 from tests.features.git.path_harness import DATA, USER, stack, warnings
@@ -28,31 +31,46 @@ def test_a_folder_without_files_is_a_volume_for_good(stack):
     assert stack.mounts("db") == {"/data": "s_path.data"}
 
 
-def placeholders(stack, name="web"):
-    return project_mounts.from_labels(stack.container(name).labels).placeholders
+UPLOADS = {".gitignore": "uploads/*\n!uploads/.htaccess", "uploads/.htaccess": "deny"}
+COMMITTED = project_mounts.committed_target("s_path.uploads")
+WRITER = {"web": ["./uploads:/uploads"]}
 
 
-def test_a_writable_folder_of_placeholders_is_a_volume_that_starts_with_them(stack):
-    files = {"uploads/README.md": "Uploads", "uploads/a/.keep": "", "uploads/index.html": "\n"}
-    mounts = {"web": ["./uploads:/uploads"], "front": ["./uploads:/srv:ro"]}
-    assert "read-only" not in warnings(stack.commit(files, **mounts))
-    assert (stack.mounts("web"), stack.mounts("front")) == (
-        {"/uploads": "s_path.uploads"},
-        {"/srv": "s_path.uploads"},
-    )
-    expected = {"s_path.uploads": {"README.md": b"Uploads", "a/.keep": b"", "index.html": b"\n"}}
-    assert placeholders(stack) == placeholders(stack, "front") == expected
-    steps = stack.commit(files | {"uploads/README.md": "Edited"}, **mounts)
-    assert ({step.action for step in steps}, warnings(steps)) == ({"keep"}, "")
+def test_a_folder_that_git_ignores_is_a_volume_whose_files_follow_each_commit(stack):
+    mounts = WRITER | {"front": ["./uploads:/srv:ro"]}
+    assert warnings(stack.commit(UPLOADS, **mounts)) == ""
+    assert stack.mounts("web")["/uploads"] == stack.mounts("front")["/srv"] == "s_path.uploads"
+    assert stack.files("web", COMMITTED) == stack.files("front", COMMITTED) == {".htaccess": "deny"}
+    assert {step.action for step in stack.commit(UPLOADS | {"other": "x"}, **mounts)} == {"keep"}
+    assert warnings(stack.commit(UPLOADS | {"uploads/.htaccess": "allow"}, **mounts)) == ""
+    assert stack.files("web", COMMITTED) == {".htaccess": "allow"}
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {".gitignore": "/uploads", "uploads/a/logo.png": "x"},
+        {".gitignore": "*\n!*/\n!settings.yml", "uploads/settings.yml": "x"},
+        {"uploads/.gitignore": "*\n!.gitignore\n!README", "uploads/README": "x", ":(odd) é/a": "x"},
+        {"uploads/index.html": "\n", "uploads/a/.keep": ""},
+    ],
+)
+def test_other_folders_for_data(stack, files):
+    stack.commit(files, **WRITER)
+    assert stack.mounts("web") == {"/uploads": "s_path.uploads"}
+    assert stack.files("web", COMMITTED)
 
 
 @pytest.mark.parametrize(
     ("files", "mount"),
     [
-        ({"a/README": "x"}, "./a:/a:ro"),
-        ({"a/README": "x", "a/app.py": "x"}, "./a:/a"),
-        ({"a/readme.py": "x"}, "./a:/a"),
-        ({"a/README": "-> b", "a/b": ""}, "./a:/a"),
+        ({".gitignore": "a", "a/README": "x"}, "./a:/a:ro"),
+        ({".gitignore": "other", "a/README": "x"}, "./a:/a"),
+        ({".gitignore": "*.png", "a/logo.png": "x"}, "./a:/a"),
+        ({".gitignore": "*\n!*/\n!*.py", "a/app.py": "x"}, "./a:/a"),
+        ({".gitignore": "a/*\n!a/code", "a/code/app.py": "x"}, "./a:/a"),
+        ({".gitignore": "*", "app.py": "x"}, ".:/a"),
+        ({"a/link": "-> b", "a/b": ""}, "./a:/a"),
         ({"README": ""}, "./README:/a"),
     ],
 )
@@ -62,13 +80,38 @@ def test_anything_else_is_still_sent(stack, files, mount):
 
 
 def test_a_database_folder_with_only_a_marker_starts_empty(stack):
-    stack.commit({"data/.gitkeep": ""}, web=["./data:/var/lib/postgresql/data"])
-    assert placeholders(stack) == {}
+    stack.commit({"data/.gitignore": "*"}, web=["./data:/var/lib/postgresql/data"])
+    assert not stack.container("web").secrets
 
 
-def test_a_placeholder_that_cannot_be_sent_is_named_and_the_folder_is_writable(stack):
-    assert "starts without README" in warnings(stack.commit({"a/README": "x" * 20_000}, web=["./a:/a"]))
-    assert (stack.mounts("web"), placeholders(stack)) == ({"/a": "s_path.a"}, {})
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_a_folder_that_was_sent_becomes_a_volume_unless_replicas_read_it(stack, replicas):
+    assert "have git ignore" in warnings(stack.commit({"uploads/.htaccess": "deny"}, **WRITER))
+    web = stack.state.service_named("s_web")
+    spec = json.loads(web.spec) | {"Mode": {"Replicated": {"Replicas": replicas}}}
+    stack.submit(c.UpdateService(service=web.id, version=web.version, spec=json.dumps(spec)))
+    stack.commit(UPLOADS, **WRITER)
+    assert bool(stack.mounts("web")) == (replicas == 1)
+
+
+def test_no_older_node_gets_the_volume_without_its_files(stack):
+    stack.put(Put(replace(stack.state.cluster, feature_level=PREVIOUS_LEVEL)))
+    stack.commit(UPLOADS, **WRITER)
+    assert stack.files("web", "/uploads")
+
+
+@pytest.mark.parametrize("ignored", ["", "uploads/*"])
+def test_a_volume_whose_spec_has_its_files_stays_as_it_is(stack, ignored):
+    stack.commit(**WRITER)
+    web = stack.state.service_named("s_web")
+    spec = json.loads(web.spec)
+    label = project_mounts.from_labels(stack.container("web").labels)
+    label = replace(label, placeholders={"s_path.uploads": {"README": b"x"}})
+    spec["TaskTemplate"]["ContainerSpec"]["Labels"][project_mounts.LABEL] = label.encode()
+    stack.submit(c.UpdateService(service=web.id, version=web.version, spec=json.dumps(spec)))
+    stack.settle()
+    steps = stack.commit({".gitignore": ignored, "uploads/README": "x"}, **WRITER)
+    assert ({step.action for step in steps}, warnings(steps)) == ({"keep"}, "")
 
 
 def test_committed_files_are_delivered_and_only_a_change_restarts(stack):

@@ -170,6 +170,14 @@ async def test_no_variable_of_the_manager_is_set(load, monkeypatch):
     assert found.request["Services"][0]["TaskTemplate"]["ContainerSpec"]["Env"] == ["A=", "B=", "C="]
 
 
+async def test_git_says_which_folders_it_ignores(load):
+    text = WEB + "    volumes: [./uploads:/a, ./code:/b]\n"
+    files = {"compose.yaml": text, "uploads/.htaccess": "x", "code/a": "x"}
+    for rules, expected in (("", []), ("uploads/*\n!.htaccess", ["uploads"])):
+        binds = (await load(files | {".gitignore": rules})).request["Binds"].values()
+        assert [bind["RepositoryPath"] for bind in binds if bind["IsIgnored"]] == expected
+
+
 def add_placeholders(project):
     """Add the submodule `vendor/sub`, and `media/logo.png` as Git LFS stores it with an extension."""
     commit = project.push("Base", {"media/logo.png": POINTER, "Dockerfile": "FROM web"})

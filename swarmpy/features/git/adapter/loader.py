@@ -4,7 +4,7 @@ import errno
 import io
 import os
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -57,7 +57,7 @@ _ONLY_COMMITTED = (
 )
 
 
-def load(options: LoadOptions) -> tuple[Project, Contexts]:
+def load(options: LoadOptions, ignored_folders: Container[str] = ()) -> tuple[Project, Contexts]:
     """Load the project in `DIRECTORY`. This goes on after an error where it can, to report them all."""
     os.chdir(DIRECTORY)
     options = _with_preview_hosts(options)
@@ -95,7 +95,7 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
                 checked.append(check_section(build, warnings))
                 warnings += build_arguments.warnings(checked[-1], options)
         contexts = [(build.context, ignore_rules(build)) for build in builds]
-        request = describe_stack(project, options.stack, stack, sources.describe(project))
+        request = describe_stack(project, options.stack, stack, sources.describe(project, ignored_folders))
         lfs_files = lfs.objects_of(placeholders.lfs_pointers(project, contexts))
     except NoComposeFile:
         return Project(error=starter.advice(options), lacks_compose_file=True), []

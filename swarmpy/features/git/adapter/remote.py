@@ -65,8 +65,8 @@ class GitError(Exception):
     """git failed."""
 
 
-def git(*arguments: str, stdin: str = "") -> str:
-    """Run git as the jail's user, and return its output. Raises GitError."""
+def git(*arguments: str, stdin: str = "", also_ok: int = 0) -> str:
+    """Run git as the jail's user, and return its output. Raises GitError unless it exits 0 or `also_ok`."""
     command = ["git", *(word for setting in _SETTINGS for word in ("-c", setting)), *arguments]
     result = subprocess.run(
         command,
@@ -78,7 +78,7 @@ def git(*arguments: str, stdin: str = "") -> str:
         extra_groups=(),
         check=False,
     )
-    if result.returncode:
+    if result.returncode not in (0, also_ok):
         text = result.stderr[-4000:].decode(errors="replace")
         lines = (line.strip().removeprefix("fatal: ") for line in text.splitlines() if not _NOISE.match(line))
         message = "; ".join(lines)[-500:] or f"git exited with {result.returncode}"

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from swarmpy.features.git.adapter import jail, lfs, loader
+from swarmpy.features.git.adapter import ignored, jail, lfs, loader
 from swarmpy.features.git.adapter.frames import receive, send
 from swarmpy.features.git.adapter.protocol import Reply, Request
 from swarmpy.features.git.adapter.remote import (
@@ -85,6 +85,7 @@ def _check_out(request: Request) -> tuple[Reply, loader.Contexts]:
         jail.disconnect()
         date, author, subject = git("log", "-1", "--format=%ct%x00%an%x00%s", commit).split("\0", 2)
         git(f"--work-tree={tree}", "read-tree", "--reset", "-u", commit)
+        ignored_folders = ignored.folders(tree, git)
     except GitError as error:
         if re.search("[Nn]o space left|unable to write|Out of memory", str(error)):
             return Reply(project=Project(error=too_large)), []
@@ -99,7 +100,7 @@ def _check_out(request: Request) -> tuple[Reply, loader.Contexts]:
     except OSError as error:
         problem = too_large if error.errno == errno.ENOSPC else f"cannot check it out: {error}"
         return Reply(project=Project(error=problem)), []
-    project, contexts = loader.load(request.options)
+    project, contexts = loader.load(request.options, ignored_folders)
     seconds = int(date) if date.isdecimal() and len(date) < 12 else 0
     about = replace(project, author=author[:100], subject=subject.strip()[:200], committed_at=seconds)
     return Reply(project=about), contexts

@@ -1,7 +1,7 @@
 """Describes a commit's bind sources for the planner. It runs in the sandbox."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +14,7 @@ from swarmpy.features.stacks.cli import binds
 from swarmpy.model.grants import CHECKOUT
 
 
-def describe(project: compose.Project) -> dict[str, dict[str, Any]]:
+def describe(project: compose.Project, ignored_folders: Container[str] = ()) -> dict[str, dict[str, Any]]:
     """Return the request's `Binds`. Each relative source has a `RepositoryPath`, and belongs to root."""
     described = binds.describe(project, repository=Path(CHECKOUT))
     from_pwd = {
@@ -29,6 +29,7 @@ def describe(project: compose.Project) -> dict[str, dict[str, Any]]:
         elif source in from_pwd:
             described[source].update(RepositoryPath="..", Problem="$PWD is not set, so write . in its place")
     for source, bind in described.items():
+        bind["IsIgnored"] = bind.get("RepositoryPath", "") in ignored_folders
         entries = bind.get("Entries", ())
         for item in (bind, *entries):
             item.update(UID=0, GID=0)

@@ -12,13 +12,12 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.features.git.plan import data_folders, database_files, path_volumes
+from swarmpy.features.git.plan import database_files, path_volumes
 from swarmpy.features.stacks.plan.deploy import Bind, Stack, StackError
 from swarmpy.features.stacks.plan.deploy.delivery import Delivery, was_delivered
 from swarmpy.features.stacks.plan.deploy.model import Remarks
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.model import project_mounts
-from swarmpy.model.bundles import Entry
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.kinds import CONFIG, SECRET
 from swarmpy.model.labels import NAMESPACE_LABEL, canary, snapshots
@@ -27,8 +26,8 @@ from swarmpy.model.project_mounts import Database, ProjectMounts, below
 from swarmpy.model.specs import ContainerSpec, Mount, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.access.fields import bind_grant
 from swarmpy.plan.access.ownership import Owner
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.volume_lifecycle.inference import stays_at_one
-from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_MOUNTS = 500
@@ -67,12 +66,17 @@ class _Use:
 
     @property
     def has_files(self) -> bool:
-        names = {posixpath.basename(one.path) for one in self.bind.entries if one.kind != "directory"}
+        names = set(map(posixpath.basename, self.files))
         return bool(self.bind.data or self.bind.problem or names - PLACEHOLDER_FILES)
 
     @property
-    def has_only_placeholders(self) -> bool:
-        return not self.bind.problem and data_folders.has_only_placeholders(self.bind.entries)
+    def files(self) -> dict[str, bytes]:
+        return {one.path: one.data for one in self.bind.entries if one.kind != "directory"}
+
+    @property
+    def is_blank_folder(self) -> bool:
+        filled = {posixpath.basename(path) for path, data in self.files.items() if data.strip()}
+        return bool(self.bind.entries) and "" not in self.files and filled <= PLACEHOLDER_FILES
 
 
 def resolve(state: ClusterState, stack: Stack, obstacles: Obstacles) -> Stack:
@@ -112,7 +116,7 @@ class _Paths:
         self._uses = _uses(owner, stack)
         self._existing = path_volumes.existing(owner)
         empty = [use for use in self._uses if use.path in self._existing or not use.has_files]
-        empty += (use for use in self._uses if use.has_only_placeholders and not use.mount.read_only)
+        empty += (use for use in self._uses if not use.mount.read_only and self._is_for_data(use))
         written = {use.path for use in empty if not (use.mount.read_only or use.is_outside)}
         self._volumes = self._existing | written
         for use in empty:
@@ -124,6 +128,15 @@ class _Paths:
         self._reported: set[str] = set()
         self.delivery = Delivery(stack.name)
         self.remarks: dict[str, Remarks] = {}
+
+    def _is_for_data(self, use: _Use) -> bool:
+        """Return whether a committed folder is there for what tasks write."""
+        if use.is_blank_folder:
+            return True
+        if use.bind.problem or not (use.bind.is_ignored and gate_is_open(self._owner.state)):
+            return False
+        uses = (other for other in self._uses if other.path == use.path)
+        return use.path in self._existing or not any(map(self._is_read_by_several, uses))
 
     def _find_databases(self) -> dict[str, Database]:
         """Return by path where each database file is kept: in the volume of a folder above it, or its own."""
@@ -161,9 +174,9 @@ class _Paths:
         return database_files.link_obstacle(use.spec.task_template.container, use.target, own)
 
     def _is_read_by_several(self, use: _Use) -> bool:
-        """Return whether a committed file stays read-only, because its tasks may not fit on one volume.
+        """Return whether a committed path stays read-only, because its tasks may not fit on one volume.
 
-        That is so with canaries, and for replicas or several services that already have it read-only.
+        That is so with canaries, and for replicas that already have it read-only, or several services a file.
         """
         if use.is_missing:
             return False
@@ -175,7 +188,8 @@ class _Paths:
         if service is None or use.target not in sent:
             return False
         users = {one.service for one in self._uses if one.path == use.path or below(use.path, one.path)}
-        return len(users) > 1 or not (service.view.is_job or stays_at_one(service.requested))
+        is_shared_file = len(users) > 1 and not use.bind.is_ignored
+        return is_shared_file or not (service.view.is_job or stays_at_one(service.requested))
 
     def _problem(self, use: _Use) -> str:
         if use.is_outside:
@@ -222,7 +236,7 @@ class _Paths:
                     one for one in container["Mounts"] if one["Target"] != use.mount.target
                 ]
                 uses.remove(use)
-        notes = self._mount_volumes(view, container, uses)
+        notes = self._mount_volumes(view, spec, uses)
         notes += self._link_databases(view, spec, uses)
         for use in uses:
             if use.path not in self._volumes and use.path not in self._databases:
@@ -232,8 +246,9 @@ class _Paths:
         self.remarks[view.name] = Remarks(tuple(notes), tuple(filter(None, map(self._warning, uses))))
         return compact_json(spec)
 
-    def _mount_volumes(self, view: ServiceSpec, container: dict[str, Any], uses: list[_Use]) -> list[str]:
-        """Put the volumes in `container`, and return a note for each that is new to it."""
+    def _mount_volumes(self, view: ServiceSpec, spec: dict[str, Any], uses: list[_Use]) -> list[str]:
+        """Put the volumes and their committed files in `spec`, and return a note for each new volume."""
+        container = spec["TaskTemplate"]["ContainerSpec"]
         wanted = [(use.mount.target, use.path, use) for use in uses if use.path in self._volumes]
         wanted += self._nested(view.task_template.container, uses, self._volumes)
         for use in uses:
@@ -252,6 +267,10 @@ class _Paths:
         placeholders = {name: files for name, path in paths.items() if (files := self._placeholders(path))}
         label = ProjectMounts(folders=folders, placeholders=placeholders)
         container.setdefault("Labels", {})[project_mounts.LABEL] = label.encode()
+        for name, path in paths.items():
+            source = next((use for use in self._uses if use.path == path), None)
+            if source and self._has_new_files(source) and self._is_for_data(source):
+                self.delivery.replace_mount(spec, project_mounts.committed_target(name), source.bind)
         before = {mount.source for mount in self._deployed(view.name).mounts}
         return [f"{_shown(path)} is the volume {name}" for name, path in paths.items() if name not in before]
 
@@ -339,32 +358,21 @@ class _Paths:
 
     def _folders(self, path: str) -> tuple[str, ...]:
         """Return the committed folders of a volume, and the mount points of the volumes within it."""
-        folders = {entry.path for entry in self._entries(path) if entry.kind == "directory"}
+        entries = next((use.bind.entries for use in self._uses if use.path == path), ())
+        folders = {entry.path for entry in entries if entry.kind == "directory"}
         folders.update(below(other, path) for other in self._volumes)
         return tuple(sorted(folders - {""}))
 
-    def _entries(self, path: str) -> tuple[Entry, ...]:
-        return next((use.bind.entries for use in self._uses if use.path == path), ())
-
     def _placeholders(self, path: str) -> dict[str, bytes]:
-        """Return the files that a volume starts with. They stay as they were, so an edit restarts nothing."""
-        if path in self._existing:
-            name = path_volumes.volume_name(self._owner.stack, path)
-            for service in self._owner.own_services:
-                deployed = project_mounts.from_labels(self._deployed(service.name).labels)
-                if name in deployed.placeholders:
-                    return deployed.placeholders[name]
-            return {}
-        return data_folders.within_limit(data_folders.initial_files(self._entries(path)))
+        """Return the files that the deployed specs hold for a volume. They stay, so that nothing restarts."""
+        name = path_volumes.volume_name(self._owner.stack, path)
+        labels = (self._deployed(service.name).labels for service in self._owner.own_services)
+        found = (project_mounts.from_labels(one).placeholders.get(name) for one in labels)
+        return next(filter(None, found), {})
 
-    def _omitted_placeholders(self, use: _Use) -> str:
-        omitted = data_folders.initial_files(use.bind.entries).keys() - self._placeholders(use.path).keys()
-        if use.path in self._existing or not omitted:
-            return ""
-        return (
-            f"the volume for {_shown(use.path)} starts without {listed(omitted)}: placeholders may take "
-            f"{data_folders.MAX_BYTES >> 10} KiB. If tasks read them, add them with 'swarmpy cp'"
-        )
+    def _has_new_files(self, use: _Use) -> bool:
+        """Git's own markers do not count, since a database initializes only a volume that is empty."""
+        return use.has_files and (not use.files or use.files != self._placeholders(use.path))
 
     def _warning(self, use: _Use) -> str:
         if use.path in self._reported:
@@ -378,21 +386,19 @@ class _Paths:
         if use.path in self._databases:
             return ""
         if use.path in self._volumes:
-            if not use.has_files:
+            if not self._has_new_files(use) or self._is_for_data(use):
                 return ""
             self._reported.add(use.path)
-            if use.has_only_placeholders:
-                return self._omitted_placeholders(use)
             return (
                 f"{_shown(use.path)} stays a volume, so tasks do not get the files that are committed there: "
-                "move those to a folder with another name, and mount that"
+                "have git ignore new files in it, or move those to another folder, and mount that"
             )
         if use.mount.read_only or was_delivered(self._owner.stack, use.bind, self._deployed(use.service)):
             return ""
         self._reported.add(use.path)
         return (
-            f"{use.target} is read-only, because its content comes from the commit: add :ro, and "
-            "mount a volume wherever tasks must write"
+            f"{use.target} is read-only, because its content comes from the commit: add :ro. If tasks must "
+            "write to a folder, have git ignore every new file in it, or mount a volume"
         )
 
     def _deployed(self, name: str) -> ContainerSpec:

@@ -48,6 +48,8 @@ class VolumeFolders:
     gid: int = 0
     placeholders: tuple[tuple[str, bytes], ...] = ()
     """The path and content of the files that a new volume starts with."""
+    committed: tuple[bytes, ...] = field(default=(), repr=False)
+    """The parts of a bundle whose files the volume has, except where a task has changed them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,14 +129,15 @@ def build_mounts(
         for file in spec.files
         if file.path not in bundled
     )
+    sent = _bundles(parts, payloads)
     return Mounts(
         files,
         access if targets else "",
         targets,
         daemon_targets,
-        _bundles(parts, payloads),
+        sent,
         _mount_points(spec) if parts else (),
-        _volume_folders(spec, project),
+        tuple(_volume_folders(spec, project, sent)),
         tuple(_database_links(spec, project)),
     )
 
@@ -161,15 +164,17 @@ def _mount_points(spec: ContainerSpec) -> tuple[tuple[str, str], ...]:
     return tuple((posixpath.normpath(path), source) for path, source in sources.items() if path)
 
 
-def _volume_folders(spec: ContainerSpec, project: project_mounts.ProjectMounts) -> tuple[VolumeFolders, ...]:
-    """Return the folders to create in the volumes that the container mounts, with their owner."""
-    uid, gid = _owner(spec)
+def _volume_folders(
+    spec: ContainerSpec, project: project_mounts.ProjectMounts, sent: Sequence[TaskBundle]
+) -> Iterator[VolumeFolders]:
+    """Yield the folders and files to create in the volumes that the container mounts, with their owner."""
+    parts = {bundle.path: bundle.parts for bundle in sent}
     mounted = {mount.source for mount in spec.mounts if mount.type == "volume" and mount.source}
-    return tuple(
-        VolumeFolders(name, paths, uid, gid, tuple(project.placeholders.get(name, {}).items()))
-        for name, paths in project.folders.items()
-        if name in mounted
-    )
+    for name, paths in project.folders.items():
+        if name in mounted:
+            placeholders = tuple(project.placeholders.get(name, {}).items())
+            committed = parts.get(project_mounts.committed_target(name), ())
+            yield VolumeFolders(name, paths, *_owner(spec), placeholders, committed)
 
 
 def _database_links(spec: ContainerSpec, project: project_mounts.ProjectMounts) -> Iterator[DatabaseLink]:

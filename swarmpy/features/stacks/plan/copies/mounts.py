@@ -125,7 +125,8 @@ class OwnVolumes:
         labels = container.get("Labels") or {}
         old = project_mounts.from_labels(labels)
         databases = {}
-        paths = {}
+        target = project_mounts.committed_target
+        paths = {target(name): target(self.of_volume(name)) for name in old.folders}
         for link, database in old.databases.items():
             databases[link] = replace(database, volume=self.of_volume(database.volume))
             paths[database.mount_target] = databases[link].mount_target

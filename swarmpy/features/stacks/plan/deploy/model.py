@@ -43,6 +43,8 @@ class Bind(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """Why the content cannot be sent."""
     repository_path: str = ""
     """For a relative source of a followed stack, its path from the repository's root."""
+    is_ignored: bool = False
+    """Whether that is a folder in which git ignores every new file."""
 
 
 class Alias(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):

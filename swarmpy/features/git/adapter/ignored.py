@@ -1,0 +1,24 @@
+"""Asks git in which folders of a checkout it would ignore every new file. It runs in the sandbox."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+_NEW_FILE = "9f3c1e7a"
+"""A name for which no pattern is written."""
+
+
+def folders(tree: Path, git: Callable[..., str]) -> set[str]:
+    """Return their paths from `tree`. `git` is `remote.git`.
+
+    The new files also get the extensions of the committed ones: `*` with `!*.py` is meant for code.
+    """
+    probes = {
+        f"./{folder.relative_to(tree)}/{_NEW_FILE}{suffix}": folder.relative_to(tree)
+        for folder, _, names in tree.walk()
+        for suffix in {"", *(Path(name).suffix for name in names)}
+    }
+    command = ("-C", str(tree), "--work-tree=.", "check-ignore", "--no-index", "--stdin", "-z")
+    ignored = set(git(*command, stdin="\0".join(filter(str.isprintable, probes)), also_ok=1).split("\0"))
+    others = {probes[probe] for probe in probes.keys() - ignored}
+    others.update([parent for folder in others for parent in folder.parents])
+    return {str(folder) for folder in set(probes.values()) - others} - {"."}
