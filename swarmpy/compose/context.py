@@ -116,6 +116,8 @@ class Context:
     project_name: ProjectName = field(default_factory=ProjectName)
     uses: list[VariableUse] = field(default_factory=list)
     env_files: list[EnvFile] = field(default_factory=list)
+    dotenv_paths: list[str] = field(default_factory=list)
+    """The files that variables for interpolation were read from."""
     overlay: EnvOverlay | None = None
     reading: Reading = field(default_factory=Reading)
     kept: set[str] = field(default_factory=set)

@@ -91,6 +91,7 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
         context.reading,
         context.kept,
         context.skipped_override,
+        dotenv_paths=context.dotenv_paths,
         run=run.key if run else "",
         needed=[key for key in needed if key in model["services"]],
     )
@@ -174,6 +175,7 @@ def _project_context(
         if os.path.isfile(path) or (env_files and overlay is None):
             scope = replace(context, variables={**values, **(stored or {}), **parent.variables})
             values |= read_dotenv(context.read(path, where), display_name(path), scope)
+            context.dotenv_paths.append(os.path.abspath(path))
         elif env_files and overlay and stored is None:
             overlay.note_missing(path, where)
         values.update(stored or {})

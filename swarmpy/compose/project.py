@@ -49,6 +49,7 @@ class Project:
     """The names of the services that keep a value in Docker's reading."""
     skipped_override: tuple[str, str] | None = None
     """The default file and its override file, if only the first was read."""
+    dotenv_paths: list[str] = field(default_factory=list)
     run: str = ""
     needed: list[str] = field(default_factory=list)
     """For `swarmpy run`, the key of its service, and those of the services that must start before it."""

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Literal
 
+from swarmpy.model.labels import private_files
+
 MAX_VALUE_LENGTH = 1024
 
 
@@ -43,12 +45,27 @@ SCRATCH = ChoiceKind(
     parse=absolute_path,
     for_deployers=True,
 )
+PUBLIC_FILE = ChoiceKind(
+    name="public-file",
+    scope="service",
+    effect="its build may copy {}, and visitors may get that",
+    parse=private_files.parse_name,
+    for_deployers=True,
+)
+CLOSED_PORTS = ChoiceKind(
+    name="closed-ports",
+    scope="stack",
+    effect="it may start with neither a route nor a port",
+    for_deployers=True,
+)
 
 KINDS = {
     kind.name: kind
     for kind in (
         # One on each line.
         SCRATCH,
+        PUBLIC_FILE,
+        CLOSED_PORTS,
     )
 }
 

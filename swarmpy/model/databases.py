@@ -90,5 +90,12 @@ def is_client_port(port: int) -> bool:
 
 
 def listening_on(port: int, repository: str) -> str:
-    """Return the database or queue that is probably behind a container's port, or ""."""
-    return of_image(repository) or _BY_PORT.get(port, "")
+    """Return the database or queue that is probably behind a container's port, or "".
+
+    A port alone proves little: 9200 is also ownCloud's.
+    """
+    if name := of_image(repository):
+        return name
+    if repository.rpartition("/")[2] in OTHER_STORES:
+        return "a data store"
+    return f"what may be {_BY_PORT[port]} (its usual port is {port})" if port in _BY_PORT else ""

@@ -15,4 +15,5 @@ _BY_IMAGE = {
 
 def listening_on(port: int, repository: str) -> str:
     """Return the tool that is probably behind a container's port, or ""."""
-    return _BY_IMAGE.get(repository.rpartition("/")[2]) or _BY_PORT.get(port, "")
+    by_port = f"what may be {_BY_PORT[port]}" if port in _BY_PORT else ""
+    return _BY_IMAGE.get(repository.rpartition("/")[2], by_port)

@@ -55,6 +55,8 @@ class Backend:
     error_page: bytes = b""
     maintenance_page: bytes = b""
     """The content of the route's own pages. Where one is empty, the proxy's is shown."""
+    private_files: tuple[str, ...] = ()
+    """See `ServiceEntry.private_files`."""
 
     @property
     def pools(self) -> dict[str, tuple[Server, ...]]:

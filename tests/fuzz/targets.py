@@ -131,6 +131,7 @@ from swarmpy.model.labels import (
     engine_options,
     lifecycle_hooks,
     namespaces,
+    private_files,
     rebalance,
     reboot,
     releases,
@@ -1767,6 +1768,12 @@ def stored_choices(text: str) -> None:
     except ValueError:
         return
     assert choices.parse(shlex.split(kind.command("web", value))[-1]) == (kind, value)
+
+
+@target(_joined("prod.env", ".git", ",", "/", "?", "'", " ", "é", "\n"))
+def private_file_names(text: str) -> None:
+    for name in private_files.from_labels({private_files.LABEL: text}):
+        assert private_files.parse_name(name) == name
 
 
 @target(_joined("/python-", "/openssl-", "3", ".", "15", "-", "\n", "a" * 64, pins.OTHER_SOURCE))

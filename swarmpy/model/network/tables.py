@@ -98,6 +98,8 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """The path and content of each page that the routes name."""
     hides_dotfiles: bool = False
     """Set with all routes, because a node of the previous release serves their dotfiles without it."""
+    private_files: tuple[str, ...] = ()
+    """The names for which its routes answer 404; see `model.labels.private_files`."""
 
 
 def compose_name(stack: str, service: str, slot: str) -> str:

@@ -242,7 +242,7 @@ LABELS: dict[str, Rule] = {
     **_prefixed(free, "checkpoint", "may-complete", "release-snapshot", "temporary"),
     **_prefixed(free, "compose", "docker-reading", "restart-in-place"),
     **_prefixed(free, "built", "built-over", "drain-delay", "listen-wait", "move-timeout", "skip-rebalance"),
-    **_prefixed(free, "isolated", "leave-volume", "log-history", "project-mounts"),
+    **_prefixed(free, "isolated", "leave-volume", "log-history", "private-files", "project-mounts"),
     **_prefixed(_replicated_volumes, "replicated-volumes"),
     **_prefixed(free, "schedule", "schedule-catch-up", "schedule-history", "schedule-overlap"),
     **_prefixed(
@@ -448,9 +448,7 @@ def _count(number: int) -> list[Grant]:
 
 def database_listener(spec: service.ServiceSpec, target: int) -> str:
     """Return the database or other store that is probably behind a container's port, or ""."""
-    image = repository_of(spec.task_template.container.image)
-    store = "a data store" if image.rpartition("/")[2] in databases.OTHER_STORES else ""
-    return databases.listening_on(target, image) or store
+    return databases.listening_on(target, repository_of(spec.task_template.container.image))
 
 
 def private_listener(spec: service.ServiceSpec, target: int) -> str:

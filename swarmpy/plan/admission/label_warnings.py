@@ -17,6 +17,7 @@ from swarmpy.model.labels import (
     engine_options,
     lifecycle_hooks,
     namespaces,
+    private_files,
 )
 from swarmpy.model.labels.registry import LABELS, PREFIX
 from swarmpy.model.labels.volumes import FROM_LABEL
@@ -43,6 +44,7 @@ KNOWN = {
     **dict.fromkeys((completion.LABEL, compose.LABEL, compose.IN_PLACE_LABEL), "service"),
     compose.DOCKER_READING_LABEL: "service",
     TEMPORARY_LABEL: "service",
+    private_files.LABEL: "service",
     fixed.SKIPPED_LABEL: "service",
     dependencies.ORDER_LABEL: "service",
     dependencies.OPTIONAL_LABEL: "service",

@@ -5,12 +5,18 @@ from functools import lru_cache
 
 from msgspec.structs import replace
 
+from swarmpy.model.choices import PUBLIC_FILE
+from swarmpy.model.labels import private_files
 from swarmpy.model.labels.routes import Route, format_routes
+from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import endpoint_view, service_view
+from swarmpy.plan.access.ownership import specs_of
 from swarmpy.plan.http_routes.pages import pages_of
 from swarmpy.plan.http_routes.versions import versioned_endpoints
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.lookup import choices
 from swarmpy.plan.lookup.routes import cluster_routes, cluster_settings
 from swarmpy.plan.nodes.status import is_draining
 from swarmpy.plan.orchestrator.slots import is_dirty
@@ -38,12 +44,26 @@ def with_service_routes(
         entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
         pages = tuple(pages_of(state, state.services[key].view).items())
         entry = _with_label(entry, tuple(own))
-        entries[key] = replace(entry, pages=pages, hides_dotfiles=True)
+        hidden = _private_files(state, state.services[key])
+        entries[key] = replace(entry, pages=pages, hides_dotfiles=True, private_files=hidden)
     return replace(
         table,
         endpoints=_endpoints(state, table, routes.keys()),
         services=tuple(entries[key] for key in sorted(entries)),
     )
+
+
+def _private_files(state: ClusterState, service: Service) -> tuple[str, ...]:
+    """Return the names to hide. Until an update has ended, the tasks of the previous spec serve too."""
+    if not gate_is_open(state):
+        return ()
+    specs = specs_of(service)
+    if service.previous_spec and private_files.LABEL in service.previous_spec:
+        live = (task for task in state.tasks_of(service.id) if holds_resources(task.status.state))
+        if any(task.spec_version != service.spec_version for task in live):
+            specs.append(service_view(service.previous_spec))
+    names = {name for spec in specs for name in private_files.from_labels(spec.labels)}
+    return tuple(sorted(names.difference(choices.values(state, PUBLIC_FILE, service.name))))
 
 
 @lru_cache(maxsize=2048)

@@ -26,6 +26,7 @@ from swarmpy.model.network.tunnels import DEFAULT_MTU as DEFAULT_TUNNEL_MTU
 from swarmpy.model.objects import ADOPTED_LABEL, Attachment, Network, Node, Service, Task
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.allocator.ports import has_routes
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.network import shared_addresses, target_ports
 from swarmpy.plan.network.gaps import interim_backends
 from swarmpy.plan.network.isolation import is_ingress_isolated
@@ -104,6 +105,7 @@ def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
     network_ids: set[str] = set()
     ingress_affected = old.nodes is not new.nodes  # every node is on the ingress network
     ingress_affected |= bool(old.cluster and new.cluster and old.cluster.spec != new.cluster.spec)
+    ingress_affected |= old.choices is not new.choices or gate_is_open(old) != gate_is_open(new)
     for key in changed_ids(old.services, new.services):
         before = old.services.get(key)
         after = new.services.get(key)

@@ -231,3 +231,20 @@ def test_network_mode_none_needs_no_grant_also_in_a_preview(commits):
     targets = [[one.target for one in item.view.task_template.networks] for item in commits.state.services]
     assert targets == [["none"], ["none"]]
     assert not invariants.check(commits.state)
+
+
+@pytest.mark.parametrize("port", ["9200", "9200:9200"])
+@pytest.mark.parametrize("opens", [True, False])
+def test_a_new_stack_without_a_way_in_stops_but_not_its_preview(commits, port, opens):
+    text = f"services: {{web: {{image: 'owncloud/ocis:7', ports: ['{port}']}}}}"
+    commits.follow(previews="cart", preview_domain="p.test")
+    output = commits.push(text, "failed")
+    assert "'swarmpy set s closed-ports'" in output
+    commits.push(text, stack=next(one.id for one in commits.state.follows if one.parent))
+    if opens:
+        commits.grant(*re.findall("grant add s (.*?)'", output)[:1])
+    else:
+        commits.submit(c.SetChoices(name="s", choices=("closed-ports",)))
+    for image in ("ocis:7", "ocis:8"):
+        commits.push(text.replace("ocis:7", image))
+        assert published(commits) == ([9200] if opens else [])

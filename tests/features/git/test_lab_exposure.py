@@ -249,13 +249,18 @@ def path_status(site: Site, host: str, path: str) -> str:
 def static_site(site: Site, ci: Outsider, folder: Path) -> None:
     text = f'services: {{web: {{build: ., ports: ["80"], {FAST}}}}}'
     files = {"compose.yaml": text, "Dockerfile": STATIC, "index.html": "", ".env": "A=1", ".git/config": ""}
+    files |= {"compose.yaml": text.replace("build: .", "build: ., env_file: conf/live"), "conf/live": "B=1"}
+    text = files["compose.yaml"]
     deploy = ("stack", "deploy", "-q", "--build", "-c", write(folder, files), "www")
-    assert "copies the uncommitted .env" in ci.swarmpy(*deploy, code=1).stderr
+    assert "copies private files (.env, .git, conf/live)" in ci.swarmpy(*deploy, code=1).stderr
     site.run("grant", "add", "www", "host=www.test")
     write(folder, {"compose.yaml": text.replace('ports: ["80"]', 'x-routes: ["www.test,port=80,tls=off"]')})
     ci.swarmpy(*deploy)
     answers = [path_status(site, "www.test", path) for path in ("/", "/.env", "//%2eenv", "/.git/config")]
     assert answers == ["200", "404", "404", "404"]
+    assert path_status(site, "www.test", "/conf/%6cive") == "404"
+    ci.swarmpy("set", "www_web", "public-file=live")
+    wait_until(lambda: path_status(site, "www.test", "/conf/live") == "200", 30, "the choice allows it")
     ci.swarmpy("service", "update", "--route-add", "www.test,dotfiles=true", "www_web")
     wait_until(lambda: path_status(site, "www.test", "/.env") == "200", 30, "the route allows dotfiles")
 
@@ -276,9 +281,12 @@ volumes: {{data: {{}}}}
     deploy = ("stack", "deploy", "-q", "-c", file, "-c", str(folder / "prod.yaml"), "data")
     assert "add --allow-unset ADMIN_PASSWORD" in ci.swarmpy(*deploy, code=1).stderr
     write(folder, {".env": "ADMIN_PASSWORD="})
+    [closed] = advice(ci.swarmpy(*deploy, code=1).stderr, "set")
+    ci.swarmpy(*closed)
     assert "port 5432 is not published" in ci.swarmpy(*deploy).stderr
     assert site.rows("service", "ls", "-f", "name=data_db")[0]["Ports"] == ""
     ci.swarmpy("stack", "rm", "data")
+    ci.swarmpy(*closed)
     ci.swarmpy(*deploy)
     assert shell(site, "data_db", 'echo "$POSTGRES_PASSWORD,$DEV_LOGIN"') == "first,\n"
 

@@ -115,3 +115,33 @@ async def test_a_new_service_does_not_start_with_an_unset_password(rig, deploy):
     [flags] = re.findall(r"add (--allow-unset ADMIN_PASSWORD --allow-unset JWT_SECRET)\.", output)
     assert (await deploy(*flags.split(), text=text))[0] == 0
     assert (await deploy(text=text.replace("app:1", "app:2")))[0] == 0
+
+
+CLOUD = "services: {web: {image: 'owncloud/ocis:7', ports: ['9200:9200']}}"
+
+
+@pytest.mark.parametrize(("advice", "expected"), [("grant", {9200}), ("set", set())])
+async def test_a_new_stack_without_a_way_in_stops_until_its_owner_chooses(rig, deploy, advice, expected):
+    code, output = await deploy(text=CLOUD)
+    assert (code, len(rig.control.current.services)) == (1, 0)
+    assert "what may be Elasticsearch (its usual port is 9200)" in output
+    [command] = re.findall(f"'swarmpy ({advice} .*?)'", output)
+    assert await swarmpy(rig, *command.split()) == 0
+    assert (await deploy(text=CLOUD))[0] == 0
+    assert published(rig) == expected
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        [CLOUD.replace("9200:9200", "127.0.0.1:9200:9200")],
+        [CLOUD.replace("'9200:9200'", "'9200:9200', '80:80'")],
+        [CLOUD.replace("ports", "x-routes: ['a.test,port=9200'], ports")],
+        [CLOUD.replace("}}", "}, front: {image: 'app:1', network_mode: host}}")],
+        [CLOUD.replace("'9200:9200'", ""), CLOUD],
+    ],
+)
+async def test_no_other_stack_stops_for_its_ports(deploy, files):
+    for text in files:
+        code, output = await deploy(text=text)
+        assert code == 0, output

@@ -1,17 +1,23 @@
-"""The uncommitted `.env` that a build may not copy into the image of a new service with a port."""
+"""The private files that a build may not copy into the image of a new service with a port."""
 
+import asyncio
+import re
+import shlex
 import subprocess
 
 import pytest
 
 from swarmpy import compose
+from swarmpy.cli.main import main
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.features.stacks.cli import private_files
+from swarmpy.model.labels.private_files import LABEL
 from tests.features.stacks.deploy_command import deploy
 
 __all__ = ["deploy"]  # a fixture
 
 WEB = "services: {web: {build: ., ports: ['8080:80']}}"
+READER = "services: {web: {build: ., env_file: [{path: api/variables, required: false}]}}"
 
 
 @pytest.mark.parametrize(
@@ -28,21 +34,29 @@ WEB = "services: {web: {build: ., ports: ['8080:80']}}"
         (".env", "COPY .env* /app/", "", False),
         (".env", "COPY api /www", "", False),
         (".env.example", "COPY . /www", "", False),
+        ("prod.env", "COPY . /www", "", True),
+        *((name, "COPY . /www", "", True) for name in ("api/variables", "given", "key")),
+        ("other", "COPY . /www", "", False),
     ],
 )
 def test_which_builds_are_refused(tmp_path, name, copy, ignored, is_refused):
     (tmp_path / "api").mkdir()
-    files = {"compose.yaml": WEB, name: "A=1", "Dockerfile": f"FROM app\n{copy}", ".dockerignore": ignored}
+    files = {"compose.yaml": READER, name: "A=1", "Dockerfile": f"FROM app\n{copy}", ".dockerignore": ignored}
+    if name == "key":
+        files["compose.yaml"] += "\nsecrets: {key: {file: key}}"
     for path, text in files.items():
         (tmp_path / path).write_text(text)
-    project = compose.load([str(tmp_path / "compose.yaml")], environ={})
-    private_files.check(project, "shop", ["shop_other"])
+    given = [str(tmp_path / name)] if name == "given" else []
+    project = compose.load([str(tmp_path / "compose.yaml")], environ={}, env_files=given)
+    copies = list(private_files.find(project, "shop"))
+    private_files.review(copies, [], ["shop_other"])
     if is_refused:
-        with pytest.raises(CommandError, match=f"`{name}` leaves it out"):
-            private_files.check(project, "shop", ["shop_web"])
+        with pytest.raises(CommandError, match=rf"private files \({name}\)"):
+            private_files.review(copies, [], ["shop_web"])
         for words in (("init", "-q"), ("add", name)):
             subprocess.run(["git", "-C", tmp_path, *words], check=True)
-    private_files.check(project, "shop", ["shop_web"])
+        (tmp_path / ".dockerignore").write_text(f"{ignored}\n.git")
+    private_files.review(list(private_files.find(project, "shop")), [], ["shop_web"])
 
 
 @pytest.mark.parametrize(
@@ -50,7 +64,7 @@ def test_which_builds_are_refused(tmp_path, name, copy, ignored, is_refused):
     [
         ("", WEB, True),
         (WEB.replace("build: .", "image: app"), WEB, False),
-        ("", WEB.replace("8080:80", "5432:5432"), False),
+        ("", WEB.replace("'8080:80']", "'5432:5432'], x-routes: ['a.test,port=80']"), False),
     ],
 )
 async def test_only_a_new_service_whose_port_is_opened_counts(deploy, tmp_path, before, text, is_refused):
@@ -59,7 +73,22 @@ async def test_only_a_new_service_whose_port_is_opened_counts(deploy, tmp_path, 
     if before:
         await deploy(text=before)
     _, output = await deploy("--build", text=text)
-    assert ("copies the uncommitted .env" in output, "copies private files" in output) == (
-        is_refused,
-        not is_refused,
-    )
+    assert ("may then download" in output, "answer 404" in output) == (is_refused, not is_refused)
+
+
+async def test_the_advised_choice_allows_only_the_files_that_it_names(rig, deploy, tmp_path):
+    (tmp_path / "Dockerfile").write_text("FROM app\nCOPY . /www")
+    for name in (".git", "it's é.env"):
+        (tmp_path / name).write_text("A=1")
+        _, output = await deploy("--build", text=WEB)
+        assert f"private files ({name}), which visitors" in output
+        [command] = re.findall("run 'swarmpy (set .*)'", output)
+        assert await asyncio.to_thread(main, ["-H", f"unix://{rig.socket}", *shlex.split(command)]) == 0
+    assert "private files" not in (await deploy("--build", text=WEB))[1]
+
+
+def test_a_deployment_without_a_build_keeps_the_names():
+    specs = [{"Name": "web"}, {"Name": "db"}]
+    copy = private_files.Copy("web", None, ["a/prod.env", ".git"], [])
+    private_files.mark(specs, [copy], {"web": {"Labels": {LABEL: "old.env"}}})
+    assert specs == [{"Name": "web", "Labels": {LABEL: ".git,old.env,prod.env"}}, {"Name": "db"}]

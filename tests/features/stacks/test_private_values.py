@@ -71,8 +71,8 @@ def folder(tmp_path, monkeypatch):
 
 
 def named():
-    warnings = private_files.warnings(compose.load([], environ={}, name="shop"), "shop")
-    return [path for text in warnings for path in text.rpartition(": ")[2].split(", ")]
+    copies = private_files.find(compose.load([], environ={}, name="shop"), "shop")
+    return [path for copy in copies for path in copy.unnamed]
 
 
 @pytest.mark.parametrize(
@@ -105,4 +105,4 @@ async def test_the_warning_precedes_the_build(folder, deploy, monkeypatch):
 
     monkeypatch.setattr(built_images, "build", build)
     _, text = await deploy("--build", text=SITE)
-    assert "add a line for each to .dockerignore: .env, .git, " in text.partition("the build begins")[0]
+    assert "copies private files (.env, .git, " in text.partition("the build begins")[0]

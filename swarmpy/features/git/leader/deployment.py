@@ -33,6 +33,7 @@ from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan import temporary
 from swarmpy.features.stacks.plan.copies import references
 from swarmpy.features.stacks.plan.obstacles import Obstacles
+from swarmpy.features.stacks.plan.ports import PrivatePorts, check_way_in
 from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.features.stacks.plan.settings.stored import differ
 from swarmpy.features.stacks.streams import (
@@ -175,14 +176,16 @@ class Deployment:
                 await self._report("expired")
                 return
             request = self._request()
+            private: PrivatePorts = ()
             if self._follow.parent:
                 await self._grant_preview_hosts(request)
                 notes = []
             else:
+                private = published_ports.private_ports(self._owner, request.services)
                 notes = published_ports.leave_out(self._owner, request.services, self._build.commit)
                 self._has_closed_ports = bool(notes)
                 notes += published_ports.first_notes(self._owner, request.services)
-            await self._plan(user, request)  # a stack that would be refused is not built
+            await self._plan(user, request, private)  # a stack that would be refused is not built
             for note in notes:
                 self._log.say(f"Note: {note}")
             await self._pin_pulled(request)
@@ -275,7 +278,7 @@ class Deployment:
         if command := preview_grants.for_hosts(state, self._follow, preview_hosts.served(specs)):
             await self._leader.submit(command)
 
-    async def _plan(self, user: User, request: Request) -> list[stacks.Step]:
+    async def _plan(self, user: User, request: Request, private: PrivatePorts = ()) -> list[stacks.Step]:
         obstacles = Obstacles(self._follow.id, request.locations)
         if self._follow.parent:
             obstacles = preview_grants.PreviewObstacles(
@@ -283,6 +286,7 @@ class Deployment:
             )
         elif not deployment.routed_services(self._owner, request.services):
             obstacles = published_ports.UnroutedObstacles(self._follow.id, request.locations)
+        check_way_in(self._owner, private, obstacles)
         for line in self._project.error.splitlines():
             obstacles.add_error("stack", self._follow.id, InvalidArgument(line))
         obstacles.has_stand_ins = self._project.has_stand_ins

@@ -2,14 +2,24 @@
 
 from swarmpy.features.git.plan import status
 from swarmpy.features.git.plan.deployment import Json, routed_services
+from swarmpy.features.stacks.plan import ports
 from swarmpy.features.stacks.plan.obstacles import Obstacles
-from swarmpy.features.stacks.plan.ports import has_had_route, is_approved
+from swarmpy.features.stacks.plan.ports import PrivatePorts, has_had_route, is_approved
+from swarmpy.model.choices import CLOSED_PORTS
 from swarmpy.model.specs import Port, compact_json, service_view
 from swarmpy.plan.access.fields import PORT_KINDS, Need, database_listener, needs_grant
 from swarmpy.plan.access.ownership import Owner
+from swarmpy.plan.lookup.choices import is_chosen
 
 MAX_LISTED = 4
 """The ports of one service that the note names."""
+
+
+def private_ports(owner: Owner, services: list[Json]) -> PrivatePorts:
+    """Return a commit's ports if all are left out as databases', and the stack has no route either."""
+    if routed_services(owner, services):
+        return []
+    return ports.private_ports(owner, [service_view(compact_json(spec)) for spec in services])
 
 
 def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
@@ -17,18 +27,21 @@ def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
 
     Without a route, the ports are the only way in. They stay, and admission asks for their grants. It asks
     for none if the cluster chooses the number, so such a port is still left out if it is a database's, or
-    once the route is gone.
+    once the route is gone. So is any port of a database if a new stack has no other, or has chosen that.
     """
     is_routed = bool(routed_services(owner, services)) or _runs_with_route(owner, commit)
     was_routed = is_routed or owner.state.follows[owner.stack].has_closed_ports or has_had_route(owner)
+    closes = is_chosen(owner.state, CLOSED_PORTS, owner.stack)
+    closes |= not owner.own_services and bool(private_ports(owner, services))
     listed = []
     for spec in services:
         view = service_view(compact_json(spec))
         kept = []
         omitted = []
         for raw, port in zip(spec.get("EndpointSpec", {}).pop("Ports", ()), view.ports, strict=True):
-            is_suspect = was_routed or database_listener(view, port.target_port)
-            if not is_suspect or is_approved(owner, view.name, port) or (not is_routed and needs_grant(port)):
+            is_database = database_listener(view, port.target_port)
+            is_asked_for = needs_grant(port) and not (is_routed or (closes and is_database))
+            if not (was_routed or is_database) or is_asked_for or is_approved(owner, view.name, port):
                 kept.append(raw)
             else:
                 omitted.append(port)
@@ -50,8 +63,8 @@ def _runs_with_route(owner: Owner, commit: str) -> bool:
     return is_running and any(service.view.routes for service in owner.own_services)
 
 
-def _numbers(ports: list[Port]) -> str:
-    numbers = list(dict.fromkeys(str(port.published_port or port.target_port) for port in ports))
+def _numbers(omitted: list[Port]) -> str:
+    numbers = list(dict.fromkeys(str(port.published_port or port.target_port) for port in omitted))
     text = ", ".join(numbers[:MAX_LISTED])
     return f"{text} and {len(numbers) - MAX_LISTED} more" if len(numbers) > MAX_LISTED else text
 

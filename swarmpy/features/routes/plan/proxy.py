@@ -67,6 +67,7 @@ def _backends(
             canary,
             error_page=pages.get(route.error_page, b""),
             maintenance_page=pages.get(route.maintenance_page or route.error_page, b""),
+            private_files=service.private_files,
         )
         found.append(_with_versions(plain, versioned, lost_peers))
     return tuple(found)

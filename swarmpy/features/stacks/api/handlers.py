@@ -39,6 +39,7 @@ from swarmpy.model.specs import (
 )
 from swarmpy.model.warning_keys import MAX_KEYS, about, warning_key
 from swarmpy.plan.access.admission import admit_step
+from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.stacks import owned
@@ -152,6 +153,7 @@ class StacksApi:
         stack = _stack(request.match_info["name"], params)
         state = await self._context.unfiltered_control().read_state()
         user = restricted_user()
+        obstacles = Obstacles(stack.name, params.locations)
         if params.run:
             local_node = self._context.local.view().node_id
             stack = temporary.narrowed(state, stack, params.run, params.needed, local_node)
@@ -165,11 +167,17 @@ class StacksApi:
                     reading.check_gate(state)
             stack = port_ranges.with_free_ports(state, stack)
             stack = kept_images.applied(state, stack)
-            stack = ports.without_private(state, deployment.apply(state, stack, settings, "deploy"))
+            stack = deployment.apply(state, stack, settings, "deploy")
+            owner = Owner(state, stack.name)
+            private = ports.private_ports(owner, [service_view(text) for text, _ in stack.services])
+            if not any(port.host_ip for _, port in private):
+                ports.check_way_in(owner, private, obstacles)
+            stack = ports.without_private(state, stack)
             deployment.check_routes(state, stack, params.remove_routes)
         if user is None:
+            obstacles.check()
             return stack
-        return access.prepare(state, user, stack, Obstacles(stack.name, params.locations), params.builds)
+        return access.prepare(state, user, stack, obstacles, params.builds)
 
     async def deploy(self, request: web.Request) -> web.Response:
         """Validate all objects, then apply them unless ?plan=true. An error identifies the failing object."""

@@ -105,15 +105,14 @@ def deploy(parsed: ParsedArgs) -> int:
         for warning in variables.other_warnings(stack.warnings, unset):
             log.add(warning)
         variables.check(unset, plan=parsed.get_bool("plan"))
+        exposed = []
         if parsed.get_bool("build") and (is_deployer or not parsed.get_bool("plan")):
             exposed = deployer.check(client, project, name, stack, _route_fields(parsed))
-            if not parsed.get_bool("plan"):
-                private_files.check(project, name, exposed)
         if branch := followed.by_stack(client).get(name, {}).get("branch"):
             log.add(
                 f"stack {name} follows {escape_control(branch)}, whose next commit replaces this deployment"
             )
-        steps, release, known, unchecked = _submit(client, project, stack, parsed, log, record)
+        steps, release, known, unchecked = _submit(client, project, stack, parsed, log, record, exposed)
         if parsed.get_bool("plan"):
             report.print_plan(steps, reveal=parsed.get_bool("reveal"))
             return 0
@@ -213,18 +212,25 @@ def _submit(
     parsed: ParsedArgs,
     log: WarningLog,
     record: dict[str, Any],
+    exposed: Collection[str] = (),
 ) -> tuple[list[Step], int | None, list[str], list[str]]:
     """Build, pin and send the stack. Return the steps, the release's number, the known port conflicts, and
-    the tags that may have moved unseen.
+    the tags that may have moved unseen. `exposed` has the new services that publish a port.
     """
     name = parsed.args[0]
     resolve = parsed.get_str("resolve-image", "always")
     auth = _registry_auth(stack.services) if parsed.get_bool("with-registry-auth") else {}
     if errors := list(external.unprotected_networks(lambda: client.get("/networks"), project, name)):
         raise CommandError("\n".join([*map(str, errors), "Nothing was changed."]))
-    built = _build(client, project, name, parsed, log)
+    copies = list(private_files.find(project, name))
+    if copies and parsed.get_bool("build"):
+        choices = client.get("/swarmpy/v1/choices")["choices"]
+        for warning in private_files.review(copies, choices, () if parsed.get_bool("plan") else exposed):
+            log.add(warning)
+    built = _build(client, project, name, parsed)
     existing = list_stack_objects(client, name, "/services")
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in existing}
+    private_files.mark(stack.services, copies, {} if built else deployed)
     _explain_updates(stack, name, deployed, is_known=record["variables"] is not None)
     own = built_images.OwnBuilds(client, existing, auth)
     reused = {} if parsed.get_bool("build") else _reuse_builds(own, project, name, stack, resolve)
@@ -291,15 +297,11 @@ def _explain_updates(stack: compose.Stack, name: str, deployed: dict[str, Spec],
         raise CommandError(f"{error}\nNothing was changed.") from None
 
 
-def _build(
-    client: Client, project: compose.Project, name: str, parsed: ParsedArgs, log: WarningLog
-) -> built_images.Built:
+def _build(client: Client, project: compose.Project, name: str, parsed: ParsedArgs) -> built_images.Built:
     """With --build, build the images and return their names."""
     if not parsed.get_bool("build"):
         return {}
     list_stack_objects(client, name, "/services")  # fails before a long build if this is no manager
-    for warning in private_files.warnings(project, name):
-        log.add(warning)
     return built_images.build(client, project, name, quiet=parsed.get_bool("quiet"))
 
 

@@ -2,12 +2,16 @@
 
 import os
 import re
-from collections.abc import Collection, Iterator
+import shlex
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path, PurePosixPath
+from typing import NamedTuple
 
 from swarmpy import compose
+from swarmpy.cli.commands.service.image_registry import with_default_tag
+from swarmpy.cli.commands.service.spec import Spec
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.compose.build import Build, builds, image_name
@@ -17,57 +21,74 @@ from swarmpy.features.images.cli import dockerignore
 from swarmpy.features.images.cli.build_plan import read_dockerfile
 from swarmpy.features.images.plan import instructions
 from swarmpy.features.stacks.cli import git
+from swarmpy.model.choices import PUBLIC_FILE
+from swarmpy.model.labels.private_files import LABEL, MAX_NAMES, from_labels, name_of
 from swarmpy.model.text import decode_text
 
 MAX_LISTED = 10
-_DOTENV = re.compile(r"\.env|\.env\.(?!example|sample|dist|template).*")
-_PRIVATE = re.compile(rf"\.git|.*\.env|{_DOTENV.pattern}")
+_PRIVATE = re.compile(r"\.git|.*\.env|\.env\.(?!example|sample|dist|template).*")
 
 
-def warnings(project: compose.Project, stack: str) -> Iterator[str]:
-    """Yield a warning for each build that copies `.git`, or an uncommitted env file or secret."""
-    for build, paths in _found(project, stack):
-        yield escape_control(
-            f"{build.where}: the build of {build.image} copies private files, which a web server may then "
-            f"serve. Unless it needs them, add a line for each to {_ignore_file(build)}: {_listed(paths)}"
-        )
+class Copy(NamedTuple):
+    """The private files in one service's image, by their paths in the build's context."""
+
+    service: str
+    build: Build
+    paths: list[str]
+    unnamed: list[str]
+    """Those that neither the Dockerfile nor `.dockerignore` asks for."""
 
 
-def check(project: compose.Project, stack: str, exposed: Collection[str]) -> None:
-    """Raise CommandError if the image of one of the `exposed` services would get an uncommitted `.env`."""
+def find(project: compose.Project, stack: str) -> Iterator[Copy]:
+    """Yield the copies of `.git`, and of the uncommitted files with variables or secrets."""
+    read = [*project.dotenv_paths, *(file.path for file in project.env_files)]
+    read += (secret["file"] for secret in project.model.get("secrets", {}).values() if "file" in secret)
     scope = Scope(project.model, stack)
-    images = {
-        image_name(key, service, stack).removesuffix(":latest"): key
-        for key, service in project.model["services"].items()
-        if scope.service_name(key) in exposed
-    }
-    if not images:
-        return
-    lines = []
-    for build, paths in _found(project, stack):
-        key = images.get(build.image.removesuffix(":latest"))
-        dotenvs = [path for path in paths if _DOTENV.fullmatch(os.path.basename(path))]
-        if key and dotenvs:
-            lines.append(
-                f"{build.where}: service {key} publishes a port, and its build copies the uncommitted "
-                f"{_listed(dotenvs)}, which visitors may then download. Add a line for each to "
-                f"{_ignore_file(build)}: `{dotenvs[0]}` leaves it out, and `!{dotenvs[0]}` copies it"
-            )
-    if lines:
-        raise CommandError("\n".join([*map(escape_control, lines), "Nothing was changed."]))
-
-
-def _found(project: compose.Project, stack: str) -> Iterator[tuple[Build, list[str]]]:
-    secrets = {secret["file"] for secret in project.model.get("secrets", {}).values() if "file" in secret}
     with suppress(compose.ComposeError):  # the build reports this error, and those below
         for build in (one for one in builds(project.model, stack) if not one.is_remote):
             with suppress(OSError, ValueError):
-                if paths := _copied(build, secrets):
-                    yield build, paths
+                paths, unnamed = _copied(build, set(map(os.path.realpath, read)))
+                images = set(map(with_default_tag, (build.image, *build.tags)))
+                for key, service in project.model["services"].items():
+                    if paths and with_default_tag(image_name(key, service, stack)) in images:
+                        yield Copy(scope.service_name(key), build, paths, unnamed)
 
 
-def _copied(build: Build, secrets: set[str]) -> list[str]:
-    """Return the private paths that the Dockerfile copies, unless it or `.dockerignore` names them."""
+def review(copies: list[Copy], choices: list[dict[str, str]], exposed: Collection[str]) -> list[str]:
+    """Return a warning for each copy that nobody has allowed. Raises CommandError if an `exposed` service
+    has one, since no route hides what a published port serves.
+    """
+    public = {(one["name"], one["value"]) for one in choices if one["kind"] == PUBLIC_FILE.name}
+    warnings = []
+    errors = []
+    for service, build, everything, unnamed in copies:
+        if len(set(map(name_of, everything))) > MAX_NAMES:
+            errors.append(f"{build.where}: over {MAX_NAMES} private files are copied: ignore their folders")
+        if not (paths := [path for path in unnamed if (service, name_of(path)) not in public]):
+            continue
+        allow = shlex.join(f"{PUBLIC_FILE.name}={name}" for name in dict.fromkeys(map(name_of, paths)))
+        copied = f"{build.where}: the build of service {service} copies private files ({_listed(paths)})"
+        advice = f"Add a line for each to {_ignore_file(build)}, or run 'swarmpy set {service} {allow}'"
+        if service in exposed:
+            errors.append(f"{copied}, which visitors of its published port may then download. {advice}")
+        else:
+            warnings.append(f"{copied}, so its routes answer 404 for those names. {advice}")
+    if errors:
+        raise CommandError("\n".join([*map(escape_control, errors), "Nothing was changed."]))
+    return list(map(escape_control, warnings))
+
+
+def mark(services: list[Spec], copies: list[Copy], kept: Mapping[str, Spec]) -> None:
+    """Label the services for their routes. `kept` has the deployed specs whose images are not built again."""
+    for spec in services:
+        names = {name_of(path) for one in copies if one.service == spec["Name"] for path in one.paths}
+        names.update(from_labels(kept.get(spec["Name"], {}).get("Labels", {})))
+        if names:
+            spec["Labels"] = {**spec.get("Labels", {}), LABEL: ",".join(sorted(names))}
+
+
+def _copied(build: Build, read: set[str]) -> tuple[list[str], list[str]]:
+    """Return the private paths that the Dockerfile copies, and those of them that nothing names."""
     sources = {
         os.path.normpath(source.lstrip("/"))
         for one in instructions.parse(read_dockerfile(build))
@@ -78,17 +99,15 @@ def _copied(build: Build, secrets: set[str]) -> list[str]:
     ignored = decode_text(ignore_file.read_bytes(), str(ignore_file)) if ignore_file.exists() else ""
     rules = dockerignore.parse(ignored)
     named = sources | {rule.pattern for rule in rules if rule.exception}
+    context = os.path.realpath(build.context)
     private = (
         path
         for path in dockerignore.select(build.context, rules)
-        if _PRIVATE.fullmatch(os.path.basename(path)) or os.path.join(build.context, path) in secrets
+        if _PRIVATE.fullmatch(os.path.basename(path)) or os.path.join(context, path) in read
     )
     committed = git.tracked_files(build.context)
-    return [
-        path
-        for path in private
-        if path not in committed and _is_swept_up(path, sources) and not _is_named(path, named)
-    ]
+    paths = [path for path in private if path not in committed and _is_swept_up(path, sources)]
+    return paths, [path for path in paths if not _is_named(path, named)]
 
 
 def _is_named(path: str, patterns: set[str]) -> bool:

@@ -1,17 +1,25 @@
 """Leaves out the ports that a Compose file publishes for development."""
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, Remarks, Stack
+from swarmpy.features.stacks.plan.obstacles import Obstacles
+from swarmpy.model.choices import CLOSED_PORTS
+from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.routes import NOT_HTTP
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.access.fields import database_listener, private_listener
 from swarmpy.plan.access.ownership import Owner, specs_of
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.lookup.choices import is_chosen
 from swarmpy.plan.lookup.grants import port_grant
 from swarmpy.plan.lookup.routes import cluster_settings
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.releases.route_protection import bypassed_route
 from swarmpy.state.cluster_state import ClusterState
+
+type PrivatePorts = Sequence[tuple[ServiceSpec, Port]]
 
 
 def is_approved(owner: Owner, service: str, port: Port) -> bool:
@@ -34,6 +42,38 @@ def has_had_route(owner: Owner) -> bool:
     releases = history.releases_of(owner.state, owner.stack)
     kept = {spec.id: spec for one in releases for spec in history.specs_of(owner.state, one).values()}
     return any(service_view(specs.text_of(spec)).routes for spec in kept.values())
+
+
+def private_ports(owner: Owner, specs: Sequence[ServiceSpec]) -> PrivatePorts:
+    """Return the ports of a stack that has no other way in, if each is left out as a database's.
+
+    A network that is not the stack's own may be a way in, as for a proxy in another stack.
+    """
+    ports = [(spec, port) for spec in specs for port in spec.ports]
+    networks = {one.target for spec in specs for one in spec.task_template.networks} - {"none"}
+    if any(spec.routes for spec in specs) or not all(map(owner.owns_name, networks)):
+        return []
+    for spec, port in ports:
+        if not database_listener(spec, port.target_port) or is_approved(owner, spec.name, port):
+            return []
+    return ports
+
+
+def check_way_in(owner: Owner, ports: PrivatePorts, obstacles: Obstacles) -> None:
+    """Stop a new stack that would lose these `private_ports`, until its owner has chosen."""
+    state = owner.state
+    is_settled = owner.own_services or owner.stack in state.clones or not gate_is_open(state)
+    if not ports or is_settled or is_chosen(state, CLOSED_PORTS, owner.stack):
+        return
+    spec, port = ports[0]
+    others = f", and so are {len(ports) - 1} more" if len(ports) > 1 else ""
+    message = (
+        f"port {port.published_port or port.target_port} is left out, as it would expose "
+        f"{database_listener(spec, port.target_port)}{others}. The stack would then have neither a port nor "
+        f"a route. To publish it all the same, an admin runs 'swarmpy grant add {owner.stack} "
+        f"{port_grant(port)}'. To go on with it closed, run '{CLOSED_PORTS.command(owner.stack)}'"
+    )
+    obstacles.add_error("service", spec.name, FailedPrecondition(message))
 
 
 def without_private(state: ClusterState, stack: Stack) -> Stack:

@@ -176,8 +176,7 @@ def _restrictions(backend: Backend, settings: Settings, directory: str, *, has_t
         yield " http-request sc-inc-gpc0(2)"  # so a refused request does not count
     if route.basic_auth:
         yield f" http-request auth realm {word(route.host)} unless {{ http_auth({name}) }}"
-    if not route.dotfiles:
-        yield _hide_dotfiles(route)
+    yield from _hide_private_files(backend)
     if route.maintenance:
         maintenance = page(503, "Down for maintenance", "Please try again in a few minutes.")
         if backend.maintenance_page:
@@ -189,15 +188,25 @@ def _path_pattern(path: str) -> str:
     return re.sub(r"[.+]", r"[\g<0>]", word(path))
 
 
-def _hide_dotfiles(route: Route) -> str:
-    """Return the rule that answers 404 for `.git` and `.env` directly below the route's path.
+def _hide_private_files(backend: Backend) -> Iterator[str]:
+    """Yield the rules that answer 404 for `.git` and `.env` directly below the route's path, and at any depth
+    for the private files of the service's build.
 
     `txn.path` is normalized, but some servers also ignore case, or take a backslash for a slash.
     """
-    prefix = _path_pattern(route.path).rstrip("/")
-    pattern = rf"^{prefix}(.*[/\\][.][.]?)?[/\\]+[.](git|env)([^a-z0-9_-]|$)"
-    not_found = page(404, "Not found", "There is nothing at this address.")
-    return f"{not_found} if {{ var(txn.path) -i -m reg '{pattern}' }}"
+    route = backend.route
+    patterns = []
+    if not route.dotfiles:
+        prefix = _path_pattern(route.path).rstrip("/")
+        patterns.append(rf"^{prefix}(.*[/\\][.][.]?)?[/\\]+[.](git|env)([^a-z0-9_-]|$)")
+    for name in backend.private_files:
+        if not (route.dotfiles and name.startswith(".")):
+            literal = ".".join(part and _path_pattern(part) for part in name.split("?"))
+            within = r"([/\\].*)?" if name == ".git" else r"([/\\].*[.][.])?"
+            patterns.append(rf"[/\\]{literal}{within}[^a-z0-9]*$")
+    if patterns:
+        yield from (f" acl private var(txn.path) -i -m reg '{pattern}'" for pattern in patterns)
+        yield f"{page(404, 'Not found', 'There is nothing at this address.')} if private"
 
 
 def _redirects(route: Route, settings: Settings) -> Iterator[str]:
