@@ -11,12 +11,13 @@ from pathlib import Path
 
 from swarmpy.adapters.linux.file_systems import file_system_type
 from swarmpy.model import databases, storage
+from swarmpy.model.labels.volumes import PLACEHOLDER_FILES
 from swarmpy.model.limits import MAX_FILE_BYTES
 from swarmpy.model.streams.bind_sources import MAX_DATABASES, Source
 
 MAX_ENTRIES, MAX_ENTRY_BYTES = 500, 64 * 1024
 """How many entries of a directory are hashed, and the size up to which a file in it is read."""
-PLACEHOLDERS = frozenset({"lost+found", ".gitignore", ".gitkeep", ".keep"})
+PLACEHOLDERS = PLACEHOLDER_FILES | {"lost+found"}
 """Entries that an otherwise empty directory may have."""
 MAX_EXAMINED = 20_000
 """How many entries of a directory are searched for databases."""
