@@ -14,6 +14,7 @@ from swarmpy.agent.cleanup import force_remove_containers
 from swarmpy.agent.dependencies import AgentPorts, Membership
 from swarmpy.agent.description import describe_node
 from swarmpy.agent.devices import DeviceGrants
+from swarmpy.agent.foreign_writers import ForeignWriters
 from swarmpy.agent.health import NodeHealth
 from swarmpy.agent.host_monitor import HostMonitor
 from swarmpy.agent.image_volumes import ImageVolumeStreams
@@ -102,7 +103,8 @@ class Agent:
             self._health.set_broken_paths,
         )
         context = self._make_context(state, trigger)
-        self._parts = [part for create in parts if (part := create(context))]
+        self._foreign = ForeignWriters(ports.volumes, node.cluster_id, self._describe_parts)
+        self._parts = [*(part for create in parts if (part := create(context))), self._foreign]
         self._network.proxy = next(filter(None, (part.task_proxy() for part in self._parts)), None)
         self._databases = ports.task_access and DatabaseSearch(ports.task_access, ports.mounts)
         self._worker = self._make_worker(state, trigger)
@@ -283,6 +285,7 @@ class Agent:
             asyncio.create_task(supervise(self._network.aborter.run), name="dead-connections"),
             asyncio.create_task(supervise(self._volumes.remove_abandoned), name="volume-cleanup"),
             asyncio.create_task(supervise(self._volumes.remove_expired), name="volume-expiry"),
+            asyncio.create_task(supervise(self._foreign.run), name="foreign-writers"),
         ]
         for part in self._parts:
             for name, loop in part.loops().items():
@@ -516,6 +519,7 @@ class Agent:
 
     async def _run_session(self) -> None:
         await self._described.wait()
+        await self._foreign.read()  # before the node can get a task
         with suppress(TimeoutError):
             async with asyncio.timeout(HOST_POLL_TIMEOUT):
                 await self._host.polled.wait()

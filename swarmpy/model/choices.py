@@ -1,6 +1,7 @@
 """The kinds of choices that `swarmpy set` stores. docs/reference/settings.md has a row for each."""
 
 import posixpath
+import re
 import shlex
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -59,6 +60,44 @@ CLOSED_PORTS = ChoiceKind(
     for_deployers=True,
 )
 
+
+def _source(text: str) -> str:
+    if not text.startswith("/") and "/" in text:
+        raise ValueError("it must be a volume's name, or the absolute path of a bind source")
+    return posixpath.normpath(text)
+
+
+OTHER_WRITERS = ChoiceKind(
+    name="other-writers",
+    scope="service",
+    effect="containers that are no tasks may write to {} too",
+    parse=_source,
+    for_deployers=True,
+    is_inherited=False,
+)
+
+
+def _outage(text: str) -> str:
+    if not re.fullmatch(r"[^@]+@[-0-9T:]+Z", text):
+        raise ValueError("it must be NODE@TIME, as 'swarmpy explain' prints it for the service that waits")
+    return text
+
+
+NODE_OFF = ChoiceKind(
+    name="node-off",
+    scope="service",
+    effect="it may leave its task on network storage behind in the outage {}",
+    parse=_outage,
+    for_deployers=True,
+    is_inherited=False,
+)
+FAILOVER = ChoiceKind(
+    name="failover",
+    scope="service",
+    effect="it fails over on network storage even if its node may only be cut off",
+    for_deployers=True,
+)
+
 KINDS = {
     kind.name: kind
     for kind in (
@@ -66,6 +105,9 @@ KINDS = {
         SCRATCH,
         PUBLIC_FILE,
         CLOSED_PORTS,
+        OTHER_WRITERS,
+        NODE_OFF,
+        FAILOVER,
     )
 }
 

@@ -4,6 +4,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import AbstractAsyncContextManager
 from typing import NamedTuple, Protocol
 
+from swarmpy.model.objects import ForeignWriter
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass
 from swarmpy.plan.agent.tasks.hostnames import Record
 from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
@@ -75,6 +76,11 @@ class Volumes(Protocol):
 
     async def find(self, name: str = "") -> list[LocalVolume]:
         """Return the volume `name`, or all volumes, with their containers but without sizes."""
+
+    async def foreign_writers(self, cluster_id: str) -> list[ForeignWriter]:
+        """Return what the running containers that are no tasks of this cluster mount writable. A volume that
+        is bound to a folder is listed under its name and under that path.
+        """
 
     async def exists(self, name: str) -> bool:
         """Return whether the volume exists. Unlike `find`, this fails if its plugin does."""

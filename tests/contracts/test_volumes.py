@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from swarmpy.adapters.volumes.engine import EngineVolumes
+from swarmpy.model.objects import ForeignWriter
 from swarmpy.model.streams.volumes import ImportParams, Pass
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL
 from swarmpy.ports import Engine, EngineError, VolumeError, Volumes
 from swarmpy.sim.fakes.volumes import SimVolumes, VolumeStorage
 from tests.contracts.engines import SimHarness
@@ -115,6 +116,29 @@ def test_the_root_keeps_its_owner_and_mode_unless_the_archive_has_it(house, top,
         await volumes.remove("data")
 
     Host(house).run(scenario)
+
+
+def test_foreign_writers_run_mount_writable_and_are_no_tasks(host: Host) -> None:
+    async def scenario(volumes: Volumes) -> None:
+        keys = []
+        for name, cluster in (("task", "ours"), ("stranger", "theirs"), ("idle", "theirs")):
+            body = host.house.body("serve")
+            mounts = [
+                {"Type": "volume", "Source": "data", "Target": "/data"},
+                {"Type": "volume", "Source": "read", "Target": "/read", "ReadOnly": True},
+            ]
+            body["Labels"] = {**body.get("Labels", {}), CLUSTER_LABEL: cluster}
+            body["HostConfig"] = {**body.get("HostConfig", {}), "Mounts": mounts}
+            keys.append(await host.engine.create(name, body))
+            if name != "idle":
+                await host.engine.start(keys[-1])
+        assert await volumes.foreign_writers("ours") == [ForeignWriter("data", "stranger")]
+        for key in keys:
+            await host.engine.remove(key)
+        for volume in await volumes.find():
+            await volumes.remove(volume.name)
+
+    host.run(scenario)
 
 
 def test_incremental_copy_changes_its_basis_only_in_the_commit(host: Host) -> None:

@@ -62,9 +62,14 @@ def container_ports_from_listing(item: Mapping[str, Any]) -> ContainerPorts:
         for port in item.get("Ports") or ()
         if port.get("PublicPort")
     }
-    # Legacy links add names of the form /OTHER/ALIAS.
-    name = min(item.get("Names") or [""], key=lambda name: name.count("/")).lstrip("/")
-    return ContainerPorts(str(item["Id"]), name, item.get("Labels") or {}, tuple(sorted(ports)))
+    return ContainerPorts(
+        str(item["Id"]), container_name(item), item.get("Labels") or {}, tuple(sorted(ports))
+    )
+
+
+def container_name(item: Mapping[str, Any]) -> str:
+    """Return the name in an entry of GET /containers/json. Legacy links add others, as /OTHER/ALIAS."""
+    return str(min(item.get("Names") or [item["Id"]], key=lambda name: name.count("/"))).lstrip("/")
 
 
 def container_from_inspect(inspected: Mapping[str, Any]) -> ObservedContainer:

@@ -7,6 +7,7 @@ anything unknown to the Engine's directory, and lets a later daemon find it.
 import asyncio
 import json
 import logging
+import posixpath
 import secrets
 import shutil
 from collections import defaultdict
@@ -19,12 +20,14 @@ from urllib.parse import quote
 lazy import tarfile
 
 from swarmpy.adapters.docker.client import READ_TIMEOUT, DockerClient
+from swarmpy.adapters.docker.decoding import container_name
 from swarmpy.adapters.volumes import copies, files, folders, hostnames, marks, rsync, shipped
 from swarmpy.adapters.volumes.image_files import ImageFiles
+from swarmpy.model.objects import ForeignWriter
 from swarmpy.model.project_mounts import below
 from swarmpy.model.storage import bound_path
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL
 from swarmpy.plan.agent.tasks.hostnames import Record
 from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
 from swarmpy.ports import CopyLink, EngineError, StagedVolume, VolumeError
@@ -164,6 +167,23 @@ class EngineVolumes:
             if name in ("", item["Name"])
         ]
 
+    async def foreign_writers(self, cluster_id: str) -> list[ForeignWriter]:
+        """Return what the running containers that are no tasks of this cluster mount writable."""
+        found = []
+        for item in await self._client.request("GET", "/containers/json"):
+            labels = item.get("Labels") or {}
+            if labels.get(CLUSTER_LABEL) == cluster_id:
+                continue
+            is_composed = "com.docker.compose.config-hash" in labels  # its images have the project too
+            project = labels.get("com.docker.compose.project", "") if is_composed else ""
+            for mount in (one for one in item.get("Mounts") or () if one.get("RW")):
+                sources = [mount.get("Name") or mount.get("Source", "")]
+                if mount.get("Driver") == "local" and (volume := await self._inspect(mount["Name"])):
+                    sources.append(bound_path(volume.get("Options") or {}))
+                name = container_name(item)
+                found += [ForeignWriter(posixpath.normpath(one), name, project) for one in sources if one]
+        return found
+
     async def exists(self, name: str) -> bool:
         """Return whether the volume exists."""
         return await self._inspect(name) is not None
@@ -186,7 +206,7 @@ class EngineVolumes:
         for item in await self._client.request("GET", "/containers/json", query={"all": 1}):
             container = VolumeContainer(
                 id=item["Id"],
-                name=(item.get("Names") or [item["Id"]])[0].lstrip("/"),
+                name=container_name(item),
                 running=item["State"] in ("running", "paused", "restarting"),
                 task_id=(item.get("Labels") or {}).get(TASK_LABEL, ""),
             )

@@ -13,7 +13,6 @@ from swarmpy.api.resources.local_networks import explain_local_networks
 from swarmpy.api.router import Route
 from swarmpy.model.commands import CreateService, RemoveService, RestartService, UpdateService
 from swarmpy.model.errors import ClusterError
-from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, normalize_keys, service_view
 from swarmpy.plan.access.roles import DEPLOY, READ
@@ -135,9 +134,9 @@ class ServicesApi:
         missing = []
         spec = service_view(command.spec)
         is_rollback = isinstance(command, UpdateService) and command.rollback
-        if NAMESPACE_LABEL in spec.labels and spec.task_template.container.mounts and not is_rollback:
+        if spec.task_template.container.mounts and not is_rollback:
             control = self._context.unfiltered_control()
-            state = await control.read_state()
+            state = await host_ports.settled_state(control, [spec], ports=False)
             missing = await external_volumes.check(control.open_stream, state, spec, restricted_user())
         command, unsaved = await self._after_snapshot(command)
         async with explain_local_networks(self._context):

@@ -37,6 +37,7 @@ from swarmpy.model.objects.images import Blob, Image, Variant
 from swarmpy.model.objects.networks import Attachment, Network, StandaloneContainer, Subnet, Vip
 from swarmpy.model.objects.nodes import (
     DeviceAccess,
+    ForeignWriter,
     Liveness,
     Node,
     NodeDescription,
@@ -187,6 +188,7 @@ __all__ = [
     "EnvSettings",
     "Follow",
     "FollowSettings",
+    "ForeignWriter",
     "GitRepository",
     "HealthAction",
     "HistoryPurge",

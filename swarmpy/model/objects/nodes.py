@@ -1,9 +1,11 @@
 """Nodes, with what they report about themselves."""
 
+from collections.abc import Iterable
+
 import msgspec
 
 from swarmpy.model.codec import StrictStruct
-from swarmpy.model.conditions import Condition, Incident
+from swarmpy.model.conditions import Condition, Incident, printable
 from swarmpy.model.disks import DiskPressure
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState, Role
 from swarmpy.model.network.host_usage import HostUsage
@@ -11,6 +13,9 @@ from swarmpy.model.network.paths import BrokenPath, PathVerdict
 from swarmpy.model.network.tunnels import Tunnel
 from swarmpy.model.objects.base import Object
 from swarmpy.model.specs import NodeSpec, node_view
+from swarmpy.model.storage import is_anonymous
+
+MAX_FOREIGN_WRITERS = 256
 
 
 class Resource(msgspec.Struct, frozen=True):
@@ -61,6 +66,21 @@ class StandbyImage(msgspec.Struct, frozen=True, kw_only=True):
     """The image's name in the node's Engine, or "" if it is missing."""
     error: str = ""
     """Why it is missing."""
+
+
+class ForeignWriter(msgspec.Struct, frozen=True, order=True, gc=False):
+    """A running container that is no task, and a volume or host path that it mounts writable."""
+
+    source: str
+    container: str
+    project: str = ""
+    """Its Compose project, if it has one."""
+
+
+def bounded_writers(writers: Iterable[ForeignWriter]) -> tuple[ForeignWriter, ...]:
+    """Return a report of bounded size, in printable text. Anonymous volumes are the first to be left out."""
+    kept = sorted(set(writers), key=lambda one: (is_anonymous(one.source), one))[:MAX_FOREIGN_WRITERS]
+    return tuple(ForeignWriter(*map(printable, msgspec.structs.astuple(one))) for one in kept)
 
 
 class Liveness(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -136,6 +156,7 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     problem_since: int = 0
     """When the leader learned that the node has a `problem` (cluster time, ns)."""
     standby_images: tuple[StandbyImage, ...] = ()
+    foreign_writers: tuple[ForeignWriter, ...] = ()
 
     def keeps_image(self, key: str) -> bool:
         """Return whether the node has the standby image with this key."""

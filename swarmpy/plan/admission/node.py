@@ -21,6 +21,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSeque
 from swarmpy.model.lifecycle import MESSAGE_LEFT, MESSAGE_SHUTTING_DOWN, NodeState, Role
 from swarmpy.model.network import addressing, paths
 from swarmpy.model.objects import Liveness, Node, NodeDescription, NodeStatus, RevokedNode
+from swarmpy.model.objects.nodes import bounded_writers
 from swarmpy.model.specs import NodeSpec, compact_json, node_view
 from swarmpy.plan import devices, levels
 from swarmpy.plan.admission.cluster import require_cluster, require_node
@@ -238,6 +239,7 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> Admi
         conditions=conditions.sanitize(description.conditions),
         incidents=conditions.sanitize_incidents(description.incidents),
         boot_id=conditions.printable(description.boot_id),
+        foreign_writers=bounded_writers(description.foreign_writers),
     )
     if description.host is not None and description.host != node.description.host:
         description = replace(description, host=host_usage.sanitize(description.host))

@@ -54,7 +54,7 @@ from swarmpy.plan.orchestrator.probe_history import has_regressed
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
 from swarmpy.plan.orchestrator.update_failures import PAUSED, is_updating, note_rollback
 from swarmpy.plan.releases import history
-from swarmpy.plan.volumes import affinity, last_images
+from swarmpy.plan.volumes import affinity, foreign, last_images
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.plan.admission.http_routes import check_service
@@ -99,6 +99,7 @@ def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
     obstacles.check(state, None, service)
     replicated.check(state, None, service)
     definitions.check(state, None, service)
+    foreign.check(state, service)
     created = Put(holds.hold_start(now, service), "service create")
     warnings += api_socket.warnings(None, service, command.spec)
     warnings += tuple(choices.notes(now, state, service))
@@ -118,6 +119,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
         rolled_back = shared.infer(state, service, rolled_back)
         departures.check(state, service, rolled_back, sent.labels)
         definitions.check(state, service, rolled_back)
+        foreign.check(state, rolled_back)
         return [Put(rolled_back, "service rollback")], Result(
             id=service.id, warnings=service_warnings(state, service, rolled_back)
         )
@@ -130,6 +132,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
     replicated.check(state, service.requested, updated)
     departures.check(state, service, updated)
     definitions.check(state, service, updated)
+    foreign.check(state, updated)
     if not command.skip_canary:  # a stack's rollback returns to a count that was admitted before
         single_writer.check(state, service, updated)
         namespaces.check_departure(service, updated.view)

@@ -15,6 +15,7 @@ from swarmpy.plan.nodes.liveness import (
 from swarmpy.plan.nodes.status import is_rebooting, lacks_only_daemon
 from swarmpy.plan.orchestrator.slots import with_state
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
+from swarmpy.plan.volumes.writers import is_cut_off
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -39,6 +40,7 @@ def check_node(now: int, state: ClusterState, node: Node) -> Plan:
         return Plan(wake_at=deadline) if node.ingress or active else EMPTY_PLAN
     if lacks_only_daemon(node) and any(task.is_resumable for task in active):
         return EMPTY_PLAN  # they still serve, and need their addresses
+    active = [task for task in active if not is_cut_off(state, task)]  # their successors go on waiting
     reason = f"node {node.hostname} was down for 24 hours"
     freed = [Put(msgspec.structs.replace(node, ingress=()), reason)] if node.ingress else []
     return Plan((*freed, *(_orphan(now, task, reason) for task in active)))

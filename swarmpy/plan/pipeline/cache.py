@@ -194,6 +194,8 @@ class PlannerCache:
         for service_id in sorted(checkpoints.changed_services(old, state)):
             self._mark_dirty(service_id, self.services[service_id], ())
         self._sync_choices(old, state)
+        if old.choices is not state.choices:  # a task that was cut off may now be orphaned
+            self._mark_nodes_dirty(state.nodes.rows)
         yield from self._sync_nodes(state, nodes)
         if old.cluster is not state.cluster:
             self._mark_nodes_dirty(state.nodes.rows)

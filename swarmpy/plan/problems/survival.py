@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from swarmpy.model import status_text
-from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.objects import Node, Service, Task
+from swarmpy.model.lifecycle import MESSAGE_DOWN, NodeState, TaskState
+from swarmpy.model.objects import Node, NodeStatus, Service, Task
 from swarmpy.model.reasons import ProblemReason
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.pipeline.reconcile import Planner
@@ -122,7 +122,8 @@ class _Simulation:
         """Return the damage that remains once the planners have done what they can."""
         now = self._facts.now
         before = self._facts.state
-        down = (replace(node, status=replace(node.status, state=NodeState.DOWN, since=now)) for node in nodes)
+        silent = NodeStatus(state=NodeState.DOWN, message=MESSAGE_DOWN, since=now)
+        down = (replace(node, status=replace(silent, address=node.status.address)) for node in nodes)
         after = before.with_changes(map(Put, down), before.version + 1, now)
         quorum = self._lost_quorum(nodes)
         if quorum is None:

@@ -1,12 +1,16 @@
-"""Problems with data that is in no named volume."""
+"""Problems with data that is in no named volume, or that has a second writer."""
 
 from collections.abc import Iterator
 from dataclasses import replace
 
 from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.storage import noun_of
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
 from swarmpy.plan.problems.risks import of_service
 from swarmpy.plan.volume_lifecycle import unmounted
+from swarmpy.plan.volumes import foreign
 from swarmpy.plan.volumes.kept import kept_volumes
 
 
@@ -32,6 +36,19 @@ def left_volume_problems(facts: Facts) -> Iterator[Problem]:
             stack=service.view.labels.get(NAMESPACE_LABEL, ""),
             occurred_at=volume.updated_at,
         )
+
+
+def foreign_writers(facts: Facts) -> Iterator[Problem]:
+    """Yield a problem for each service with a task that writes beside a container that is no task."""
+    state = facts.state
+    if not any(node.description.foreign_writers for node in state.nodes.rows.values()):
+        return
+    for service in (one for one in state.services if one.view.task_template.container.mounts):
+        running = (task for task in state.tasks_of(service.id) if task.status.state is TaskState.RUNNING)
+        found = (one for task in running for one in foreign.conflicts_of(state, service, task))
+        if one := next((one for one in found if is_reachable(one.node)), None):
+            detail = f"it writes to {noun_of(one.source)} {one.source}, which {one.text}"
+            yield of_service("volume-writer", service, "Second writer", detail, one.remedy)
 
 
 def unmounted_databases(facts: Facts) -> Iterator[Problem]:

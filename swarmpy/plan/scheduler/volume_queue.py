@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from swarmpy.model.objects import Task, Volume
 from swarmpy.plan.lookup.namespaces import shared_in
 from swarmpy.plan.scheduler.queue import PriorityQueue
-from swarmpy.plan.volumes.binds import recorded_paths
+from swarmpy.plan.volumes.data import bound_paths
 from swarmpy.plan.volumes.mounts import volume_mounts
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
@@ -25,7 +25,7 @@ def may_have_data(task: Task) -> bool:
     """
     is_successor = task.after_hold or task.in_place or (task.slot == 1 and task.replaces)
     is_in_group = task.has_sharers or shared_in(task.view).owner
-    return bool(is_successor or is_in_group or volume_mounts(task.template) or recorded_paths(task))
+    return bool(is_successor or is_in_group or volume_mounts(task.template) or bound_paths(task.template))
 
 
 def _priority(task: Task) -> int:
@@ -109,8 +109,16 @@ class VolumeQueue:
         has_changed = has_changed or old.replicated_volumes is not new.replicated_volumes
         has_changed = has_changed or old.bind_sources is not new.bind_sources
         has_changed = has_changed or old.choices is not new.choices
+        has_changed = has_changed or _foreign_writers_differ(old, new)
         if has_changed or any(_is_held(one) != _is_held(other) for one, other in pairs):
             self.retry_all()
+
+
+def _foreign_writers_differ(old: ClusterState, new: ClusterState) -> bool:
+    def writers(state: ClusterState, key: str) -> object:
+        return state.nodes[key].description.foreign_writers if key in state.nodes else ()
+
+    return any(writers(old, key) != writers(new, key) for key in changed_ids(old.nodes, new.nodes))
 
 
 def _is_held(volume: Volume | None) -> bool:

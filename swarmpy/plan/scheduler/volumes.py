@@ -43,6 +43,7 @@ from swarmpy.plan.volumes import (
     binds,
     data,
     definitions,
+    foreign,
     missing,
     replica_notes,
     replicas,
@@ -152,7 +153,7 @@ class VolumePlacement:
         if (restoring := restores.awaited_volume(state, task)) is not None:
             return waits.for_restore(restoring)
         is_free = affinity_of(state, service) == NONE and not replicas.mounted_by(state, task)
-        if wait := self._predecessor(task, service):
+        if wait := self._predecessor(task, service) or foreign.for_first_use(state, task):
             return wait
         if paths := binds.awaited_paths(state, task):
             return waits.for_survey(state, paths[0], all_nodes=False)

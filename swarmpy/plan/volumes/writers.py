@@ -2,14 +2,17 @@
 
 from collections.abc import Iterator
 
+from swarmpy.model.choices import FAILOVER, NODE_OFF
 from swarmpy.model.labels.volumes import LABEL, NONE
 from swarmpy.model.lifecycle import TaskState, holds_resources
-from swarmpy.model.objects import Service, Task, VolumeUser
+from swarmpy.model.objects import Node, Service, Task, VolumeUser
 from swarmpy.plan import levels
-from swarmpy.plan.nodes.status import is_reachable, lacks_only_daemon
+from swarmpy.plan.lookup import choices
+from swarmpy.plan.nodes.status import is_reachable, is_unresponsive, lacks_only_daemon
 from swarmpy.plan.volumes import data, kept, waits
 from swarmpy.plan.volumes.affinity import has_one_replica, is_automatic
 from swarmpy.plan.volumes.mounts import node_name, user_of
+from swarmpy.plan.volumes.saved import short_time
 from swarmpy.plan.volumes.waits import Wait
 from swarmpy.state.cluster_state import ClusterState
 
@@ -50,21 +53,42 @@ def _would_be_kept(service: Service, item: data.Storage) -> bool:
 
 def remote_writers(state: ClusterState, service: Service | None, task: Task) -> Iterator[tuple[str, Task]]:
     """Yield (source, task) for the slot's retired tasks that may still write to its remote data. Those of a
-    removed service of the same name count, and those on a machine that does not answer do not.
+    removed service of the same name count. On a machine that does not answer, only `is_cut_off` ones do.
     """
-    predecessor = state.tasks.get(task.replaces)
     for item in data.guarded(state, service, task):
         if item.kind != "remote":
             continue
         copies = state.bind_sources_at(item.source) if item.is_path else state.volumes_named(item.source)
-        node_ids = {copy.node_id for copy in copies} | {predecessor.node_id if predecessor else ""}
+        node_ids = {copy.node_id for copy in copies}
+        node_ids.update(one.node_id for one in state.tasks_of(task.service_id) if one.slot == task.slot)
         for node in filter(None, map(state.nodes.get, sorted(node_ids))):
-            if not (is_reachable(node) or lacks_only_daemon(node)):
-                continue
+            answers = is_reachable(node) or lacks_only_daemon(node)
             for old in state.tasks_on(node.id):
                 is_stopping = old.desired > TaskState.RUNNING and holds_resources(old.status.state)
-                if is_stopping and user_of(old) == user_of(task) and _writes_to(state, old, item.source):
+                is_own = is_stopping and user_of(old) == user_of(task)
+                if is_own and _writes_to(state, old, item.source) and (answers or is_cut_off(state, old)):
                     yield item.source, old
+
+
+def is_cut_off(state: ClusterState, task: Task) -> bool:
+    """Return whether a known database may still write to network storage from its down node.
+
+    Nothing tells a partition from a dead machine, so only its owner can say otherwise.
+    """
+    node = state.nodes[task.node_id]
+    if task.is_fenced or not (is_unresponsive(node) and data.is_database(task)):
+        return False
+    if not levels.gate_is_open(state):  # until then, the choices cannot be made
+        return False
+    name = task.service_name
+    if choices.is_chosen(state, FAILOVER, name) or choices.is_chosen(state, NODE_OFF, name, _outage(node)):
+        return False
+    return any(item.kind == "remote" and item.holds_data for item in data.classify(state, task))
+
+
+def _outage(node: Node) -> str:
+    """Name a down node's outage, so that a choice for it does not cover the next one."""
+    return f"{node.hostname}@{short_time(node.status.since)}"
 
 
 def _writes_to(state: ClusterState, task: Task, source: str) -> bool:
@@ -78,8 +102,17 @@ def for_remote_writer(state: ClusterState, service: Service | None, task: Task) 
     """
     for source, old in remote_writers(state, service, task):
         where = f"volume {source}, to which {user_of(old).name} on node {node_name(state, old.node_id)}"
-        if not is_reachable(state.nodes[old.node_id]):
+        node = state.nodes[old.node_id]
+        if lacks_only_daemon(node):
             return Wait(f"{where} may still write, because its machine answers", waits.START_DAEMON)
+        if not is_reachable(node):
+            name = task.service_name
+            remedy = (
+                f"start or reconnect the node; or make sure that it is off, and run "
+                f"'{NODE_OFF.command(name, _outage(node))}'; or, if the storage keeps a second writer out, "
+                f"always fail over with '{FAILOVER.command(name)}'"
+            )
+            return Wait(f"{where} may still write, if that node is only cut off", remedy, is_complete=True)
         is_due = task.desired > TaskState.READY or old.service_id != task.service_id
         if is_due and service is not None and not data.overlaps_on_request(service, task):
             return Wait(f"{where} writes until it has stopped")

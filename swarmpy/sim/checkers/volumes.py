@@ -40,8 +40,8 @@ class VolumeChecker:
         """The volumes on the NFS server."""
         self._sources: dict[str, str] = {}
         """The source that last got a row, by database."""
-        self._cut_off: set[str] = set()
-        """IDs of the containers whose machine has been unreachable. Nothing tells it from a dead one."""
+        self._forgotten: set[str] = set()
+        """IDs of the containers that ran when the managers were lost."""
 
     def _writers(self) -> Iterator[_Writer]:
         for machine in self._sim.machines.values():
@@ -78,7 +78,7 @@ class VolumeChecker:
             for old in self._writers():
                 if old.database != new.database or old.container is container:
                     continue
-                is_excused = old.disk is self._server and old.container.id in self._cut_off
+                is_excused = old.disk is self._server and old.container.id in self._forgotten
                 if not is_excused and (needs or (old.disk is new.disk and old.source == new.source)):
                     self._sim.report_violation(
                         "single-writer",
@@ -88,16 +88,13 @@ class VolumeChecker:
 
     def on_restore(self) -> None:
         """Excuse the remote volumes' writers, of which the backup may not know."""
-        self._cut_off.update(one.container.id for one in self._writers())
+        self._forgotten.update(one.container.id for one in self._writers())
 
     def write_rows(self, state: ClusterState) -> None:
         """Have each database that serves clients write a row."""
         self._serving.update(task.id for task in state.tasks if task.status.state == TaskState.RUNNING)
         machines = self._sim.machines.values()
-        powered = [item for item in machines if item.host not in self._sim.net.powered_off]
         for one in list(self._writers()):
-            if any(self._sim.net.is_blocked(other.host, one.machine.host) for other in powered):
-                self._cut_off.add(one.container.id)
             if one.container.task_id in self._serving:
                 rows = self.acknowledged.get(one.database, b"")
                 self.acknowledged[one.database] = one.disk[one.source] = rows + bytes([len(rows) % 251])

@@ -11,9 +11,11 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from swarmpy.model.databases import SQLITE_HEADER
+from swarmpy.model.objects import ForeignWriter
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.model.streams.snapshots import CopyRecord
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
+from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL
 from swarmpy.plan.agent.tasks.hostnames import Record
 from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
 from swarmpy.ports import MAX_CHUNK_BYTES, CopyLink, EngineError, StagedVolume, VolumeError
@@ -153,6 +155,16 @@ class SimVolumes:
             )
             for key in sorted(self._storage.content)
             if name in ("", key)
+        ]
+
+    async def foreign_writers(self, cluster_id: str) -> list[ForeignWriter]:
+        """Return what the running containers that are no tasks of this cluster mount writable."""
+        return [
+            ForeignWriter(mount["Source"], item.name)
+            for item in self._dockerd.containers.values()
+            if item.state == "running" and item.labels.get(CLUSTER_LABEL) != cluster_id
+            for mount in item.mounts
+            if mount.get("Source") and not mount.get("ReadOnly")
         ]
 
     async def exists(self, name: str) -> bool:

@@ -27,6 +27,11 @@ def _remote_writer_ignored() -> list[Patch]:
     return [(writers, "remote_writers", lambda *_: iter(()))]
 
 
+@bug("partition-taken-for-death", "a database on NFS starts beside one that is cut off", scenario="volumes")
+def _partition_taken_for_death() -> list[Patch]:
+    return [(writers, "is_cut_off", lambda *_: False)]
+
+
 @bug("marks-ignored", "a restored cluster trusts the backup about where volumes are", scenario="volumes")
 def _marks_ignored() -> list[Patch]:
     return [(survey._Copies, "_replay_marks", lambda _: None)]

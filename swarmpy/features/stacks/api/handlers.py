@@ -45,6 +45,7 @@ from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
+from swarmpy.plan.volumes.foreign import first_use_error
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.kept_data import copy_ahead
 lazy from swarmpy.features.stacks.plan import access
@@ -138,13 +139,16 @@ class StacksApi:
         except stacks.StackError as error:
             return error_response(error, [])
         control = self._context.unfiltered_control()
-        state = await control.read_state()
+        views = [service_view(text) for text, _ in stack.services]
+        state = await host_ports.settled_state(control, views, ports=False)
+        for view in views:
+            if refusal := first_use_error(state, view):
+                return error_response(stacks.StackError("service", view.name, refusal), [])
         if stack.name not in self._copying:
             self._copying[stack.name] = asyncio.create_task(
                 copy_ahead(control.open_stream, state, stack.name)
             )
             self._copying[stack.name].add_done_callback(lambda _: self._copying.pop(stack.name))
-        views = (service_view(text) for text, _ in stack.services)
         exposed = [view.name for view in views if view.ports and not state.service_named(view.name)]
         return render.json_response({"newly_exposed": exposed})
 
