@@ -5,8 +5,10 @@ from typing import Any
 
 from swarmpy import __version__
 from swarmpy.client.api import ApiError
+from swarmpy.client.errors import CommandError
 from swarmpy.host.versions import FIRST_RELEASE, PREVIOUS_RELEASE, is_before_previous
 from swarmpy.model import new_defaults
+from swarmpy.model.choices import SCRATCH
 from swarmpy.model.labels.settings import AFFINITY, ROTATION, SETTINGS, THRESHOLD
 
 Get = Callable[[str], Any]
@@ -79,6 +81,23 @@ def describe_defaults(heading: str, changes: Sequence[new_defaults.NewDefault]) 
         if change["services"]:
             yield f"    Services: {_listed(change['services'])}"
         yield f"    To keep the old value: swarmpy swarm update --{change['flag']} {change['old']}"
+
+
+def describe_choices(get: Get) -> list[str]:
+    """Return the lines about the mounts that are scratch by a choice, which an upgrade may have stored."""
+    try:
+        choices = get("/swarmpy/v1/choices")["choices"]
+    except CommandError:
+        return []  # the upgrade has succeeded all the same
+    lines = [
+        f"  {SCRATCH.command(one['name'], one['value'], remove=True)}"
+        for one in choices
+        if one["kind"] == SCRATCH.name
+    ]
+    heading = (
+        "These mounts are scratch: no task waits for them, and snapshots leave them out. If one has data:"
+    )
+    return [heading, *lines] if lines else []
 
 
 def _listed(names: Sequence[str]) -> str:

@@ -12,7 +12,7 @@ A conversion yields the changes that bring a state to today's format. Each one m
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
-from swarmpy.migrations import cluster, service_defaults, stack_settings
+from swarmpy.migrations import cluster, scratch, service_defaults, stack_settings
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.state.changes import Batch, Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState, apply
@@ -28,10 +28,21 @@ CONVERSIONS: tuple[Conversion, ...] = (
     cluster.require_gateway,
     stack_settings.of_stacks,
     stack_settings.of_releases,
+    scratch.of_services,
 )
 """Each sees the result of those before it."""
 INPUTS = frozenset(
-    {"cluster", "service", "checkpoint", "release", "release-spec", "follow", "stack-setting", "choice"}
+    {
+        "cluster",
+        "service",
+        "checkpoint",
+        "release",
+        "release-spec",
+        "follow",
+        "stack-setting",
+        "choice",
+        "volume",
+    }
 )
 """Most entries change only other kinds, such as tasks, and then cost no conversion."""
 

@@ -74,6 +74,8 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """What to store beside the volumes that it writes to, when it starts."""
     expected_volumes: tuple[str, ...] = ()
     """The volumes that its node must have already. The Engine would create them empty."""
+    scratch_folders: tuple[str, ...] = ()
+    """The bind sources that its node creates if it lacks them."""
     replicated_volumes: tuple[str, ...] = ()
     """The volumes whose primary copy must be mounted before its container is created or started."""
     kept_hostname: KeptHostname | None = None

@@ -20,17 +20,15 @@ _NETWORK_TYPES = frozenset({
 })  # fmt: skip
 _TEMPORARY = ("/tmp", "/var/tmp")  # noqa: S108 - only compared
 _SCRATCH_TREES = (*_TEMPORARY, "/run", "/var/run", "/var/cache", "/var/log")
-_LOG_NAME = re.compile(r"[/_.]logs?$")
-_CACHES = frozenset({"Redis", "Valkey", "Memcached"})
-_PERSISTENCE = re.compile(
-    r"""(appendonly|_AOF_ENABLED)[\s="']+yes|--save[\s="']+[1-9]|\.conf\b""", re.IGNORECASE
-)
 _HOST_TREES = (
-    *("/boot", "/dev", "/etc/ssl", "/lib", "/proc", "/run/dbus", "/run/systemd", "/run/udev", "/sys"),
-    *("/usr/bin", "/usr/lib", "/usr/share", "/var/lib/docker", "/var/log"),
+    *("/boot", "/dev", "/lib", "/proc", "/run/dbus", "/run/systemd", "/run/udev", "/sys"),
+    *("/usr/bin", "/usr/lib", "/usr/share/zoneinfo", "/var/log"),
 )
+_MIXED_TREES = ("/etc/ssl", "/usr/share", "/var/lib/docker")
+"""They have the system's files, but applications keep data in folders of their own there."""
 _HOST_PATHS = frozenset(
-    {"/", "/etc", "/home", "/run", "/usr", "/var", "/var/lib", "/var/run", *_TEMPORARY}
+    {"/", "/etc", "/home", "/run", "/usr", "/var", "/var/lib", "/var/run", *_TEMPORARY, *_MIXED_TREES}
+    | {"/etc/ssl/certs", "/var/lib/docker/containers", "/var/lib/docker/volumes"}
     | {f"/etc/{name}" for name in ("group", "hostname", "hosts", "localtime", "machine-id", "os-release")}
     | {"/etc/passwd", "/etc/resolv.conf", "/etc/timezone", "/run/docker.sock", "/var/run/docker.sock"}
 )
@@ -85,35 +83,22 @@ def reaches(sources: Iterable[str], path: str) -> bool:
     return overlaps(path, (source for source in sources if not is_system_path(source)))
 
 
-def is_cache(repository: str, settings: Iterable[str] = ()) -> bool:
-    """Return whether an image is a known cache that was not asked to keep its data. `settings` are the
-    container's command, arguments and variables. A configuration file cannot be read, so it counts as asking.
-    """
-    return databases.of_image(repository) in _CACHES and not _PERSISTENCE.search(" ".join(settings))
+def is_beside_system(source: str) -> bool:
+    """Return whether a bind source lies among the system's files, where a node never creates one."""
+    return _is_under(source, _MIXED_TREES)
 
 
-def is_scratch_volume(path: str, repository: str, settings: Iterable[str] = ()) -> bool:
-    """Return whether an image's `VOLUME` holds only files that a task can start without."""
-    is_dependency = posixpath.basename(posixpath.normpath(path)) in DEPENDENCY_FOLDERS
-    return is_dependency or _is_under(path, _SCRATCH_TREES) or is_cache(repository, settings)
+def is_scratch_path(path: str) -> bool:
+    """Return whether a container's path is a standard one for temporary files, caches, logs or packages."""
+    return posixpath.basename(posixpath.normpath(path)) in DEPENDENCY_FOLDERS or _is_under(
+        path, _SCRATCH_TREES
+    )
 
 
-def is_log_folder(source: str, target: str) -> bool:
-    """Return whether a volume or bind mount is a folder for one program's logs. A source with an extension
-    may be a file, and all of /var/log may be what a log server stores.
-    """
-    source, target = posixpath.normpath(source), posixpath.normpath(target)
-    if source.startswith("/") and (
-        posixpath.splitext(source)[1] or _is_under(source, ["/dev", "/run", "/var/run"])
-    ):
-        return False
-    is_named = target != "/var/log" and all(map(_LOG_NAME.search, (source, target)))
-    return is_named or target.startswith("/var/log/")
-
-
-def is_database(repository: str, settings: Iterable[str] = ()) -> bool:
-    """Return whether an image is a known database other than a cache."""
-    return bool(databases.of_image(repository)) and not is_cache(repository, settings)
+def may_be_folder(source: str) -> bool:
+    """Return whether a bind source is named like a folder, and not like a file, socket or device."""
+    has_extension = posixpath.splitext(posixpath.normpath(source))[1]
+    return not (has_extension or _is_under(source, ("/dev", "/run", "/var/run")))
 
 
 def needs_own_copies(repository: str, mount_targets: Iterable[str]) -> bool:

@@ -114,8 +114,8 @@ class Volumes(Protocol):
     async def create_folders(self, wanted: VolumeFolders) -> None:
         """Give a volume its folders and committed files. Any user may write to those, and to a new volume."""
 
-    async def create_log_folder(self, path: str) -> None:
-        """Create a bind source for logs if it is missing. Any user may write to it."""
+    async def create_scratch_folder(self, path: str) -> None:
+        """Create a scratch bind source if it is missing. Any user may write to it."""
 
     async def link_database(self, container_id: str, link: DatabaseLink, supplied: Mapping[str, str]) -> None:
         """Create a database file if its volume is new, and its link in a container that has not started.

@@ -59,8 +59,7 @@ def test_new_image_replaces_only_the_files_that_no_task_has_changed(cluster: Clu
     one, two = (build(cluster, f"site:{number}", SITE.format(number)) for number in (1, 2))
     before = {node: volumes(cluster, node) for node in cluster.nodes()}
     flags = ("--constraint", "node.role==worker", *QUICK)
-    said = cluster.swarmpy("service", "create", "--name", "site", *flags, one).stderr
-    assert "at /site, /state, which is kept" in said
+    cluster.swarmpy("service", "create", "--name", "site", *flags, one)
     work = "cd /site; echo mine >seed; echo new >upload; rm install; echo kept >/state/file"
     shell(cluster, "site", work)
 

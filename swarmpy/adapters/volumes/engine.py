@@ -283,10 +283,10 @@ class EngineVolumes:
                 if wanted.committed and (directory := await self._own_directory(wanted.volume)):
                     await asyncio.shield(self._image_files.update_committed(directory, wanted))
 
-    async def create_log_folder(self, path: str) -> None:
-        """Create a bind source for logs if it is missing."""
+    async def create_scratch_folder(self, path: str) -> None:
+        """Create a scratch bind source if it is missing."""
         with volume_errors(f"create the folder {path}"):
-            await asyncio.to_thread(folders.create_for_logs, Path(path))
+            await asyncio.to_thread(folders.create_for_scratch, Path(path))
 
     async def link_database(self, container_id: str, link: DatabaseLink, supplied: Mapping[str, str]) -> None:
         """Create a database file if its volume is new, and its link in a container that has not started."""

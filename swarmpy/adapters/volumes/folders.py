@@ -113,7 +113,7 @@ def _hand_over(directory: int, wanted: VolumeFolders) -> None:
     os.fchmod(directory, 0o777)
 
 
-def create_for_logs(path: Path) -> None:
+def create_for_scratch(path: Path) -> None:
     """Create a folder of the node unless the path exists. Only the image knows which user will write."""
     for directory in (*reversed(path.parents), path):
         with suppress(FileExistsError):

@@ -142,7 +142,7 @@ class TaskExecutor:
             if wanted != container.hostname:
                 raise EngineError(f"its data was replaced with that of the hostname {wanted}")
         if self._volumes is not None:
-            await _create_log_folders(self._volumes, action.log_folders)
+            await _create_scratch_folders(self._volumes, action.scratch_folders)
         for connection in action.connections:
             await self._networks.ensure(connection)
         if action.connections:  # otherwise it is on one of the Engine's own networks
@@ -325,13 +325,13 @@ async def _prepare_storage(volumes: Volumes, action: Create) -> None:
         for volume in await volumes.find(wanted.name):
             if is_recreated(volume, wanted):
                 await _remove_outdated(volumes, volume)
-    await _create_log_folders(volumes, action.log_folders)
+    await _create_scratch_folders(volumes, action.scratch_folders)
 
 
-async def _create_log_folders(volumes: Volumes, paths: tuple[str, ...]) -> None:
+async def _create_scratch_folders(volumes: Volumes, paths: tuple[str, ...]) -> None:
     try:
         for path in paths:
-            await volumes.create_log_folder(path)
+            await volumes.create_scratch_folder(path)
     except VolumeError as error:
         raise EngineError(str(error)) from None
 

@@ -31,7 +31,7 @@ class Replication(Feature):
         return Rules(
             commands=admission.COMMANDS,
             problems=(problems.volume_problems,),
-            risks=(problems.risks,),
+            risks=(problems.risks, problems.image_data),
             notes=(service_notes,),
             gauges=(metrics.volume_gauges,),
         )

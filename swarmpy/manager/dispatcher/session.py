@@ -21,7 +21,7 @@ from swarmpy.plan.network.gaps import NO_DUTIES, ListenerDuties, listener_duties
 from swarmpy.plan.orchestrator import completion, image_checks
 from swarmpy.plan.orchestrator.health import is_left_to_leader, may_migrate
 from swarmpy.plan.releases.lifecycle_hooks import hooks_must_pass
-from swarmpy.plan.volumes import checkpoints, replicas
+from swarmpy.plan.volumes import checkpoints, replicas, scratch
 from swarmpy.plan.volumes.hostnames import kept_hostname
 from swarmpy.plan.volumes.missing import expected_volumes
 from swarmpy.plan.volumes.shared import guarded_volumes
@@ -68,6 +68,9 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         exclusive_volumes=tuple(sorted(guarded_volumes(state, service, task))),
         marks=start_marks(state, service, task),
         expected_volumes=expected_volumes(state, service, task),
+        scratch_folders=tuple(
+            one.source for one in scratch.folders(state, task.service_name, task.view.container)
+        ),
         replicated_volumes=tuple(volume.name for volume in replicas.mounted_by(state, task)),
         kept_hostname=kept_hostname(state, service, task),
         log_driver=None if task.view.log_driver else disks.default_log_driver(state),

@@ -13,6 +13,7 @@ from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.choices import Choice, applying, stack_of_name, unpacked
 from swarmpy.plan.lookup.stacks import owned
+from swarmpy.plan.volumes import scratch
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -39,7 +40,7 @@ def requested(command: SetChoices) -> list[Choice]:
 def _set(_now: int, state: ClusterState, command: SetChoices) -> Admitted:
     given = requested(command)
     changes: list[Change] = []
-    warnings = []
+    warnings: list[str] = []
     for scope in sorted({one.kind.scope for one in given}):
         key = f"{scope}/{command.name}"
         named = [one for one in given if one.kind.scope == scope]
@@ -51,12 +52,15 @@ def _set(_now: int, state: ClusterState, command: SetChoices) -> Admitted:
                 f"there is no {scope} {command.name}, so this has no effect until there is: if the name is "
                 f"wrong, run '{named[0].removal}'"
             )
+        elif scope == "service" and not command.remove:
+            paths = [one.value for one in named if one.kind is kinds.SCRATCH]
+            warnings += scratch.obstacles(state, command.name, paths)
         if len(after) > max(MAX_VALUES, len(before)):
             raise InvalidArgument(
                 f"{command.name} would have over {MAX_VALUES} choices: end some that 'swarmpy set' lists"
             )
         if after != before:
-            changes.append(Put(packed(key, after), "set") if after else Delete("choice", key, "set"))
+            changes.append(_stored(key, after))
     return changes, Result(id=command.name, warnings=tuple(warnings))
 
 
@@ -96,6 +100,10 @@ def _check_unused_name(state: ClusterState, scope: str, name: str) -> None:
         )
 
 
+def _stored(key: str, chosen: set[Choice]) -> Change:
+    return Put(packed(key, chosen), "choices changed") if chosen else Delete("choice", key, "choices ended")
+
+
 def packed(key: str, chosen: set[Choice]) -> Choices:
     """Return the stored object with the ID `key` and these choices."""
     values: dict[str, tuple[str, ...]] = {}
@@ -121,6 +129,21 @@ def of_stack(state: ClusterState, stack: str) -> list[Choices]:
         return found == stack or (is_free and len(found) < len(stack))
 
     return list(filter(is_own, state.choices))
+
+
+def after_update(state: ClusterState, old: Service, new: Service) -> Admitted:
+    """End `scratch` where another mount takes the place of the one that it was chosen for."""
+    key = f"service/{new.name}"
+    stored = set(unpacked(state.choices.get(key)))
+    paths = scratch.replaced_paths(state, old, new) if stored and gate_is_open(state) else []
+    if not (ended := [one for path in paths if (one := Choice(kinds.SCRATCH, new.name, path)) in stored]):
+        return [], Result()
+    warnings = (
+        f"the new mount at {one.value} is data: if it is scratch too, run "
+        f"'{one.kind.command(one.name, one.value)}'"
+        for one in ended
+    )
+    return [_stored(key, stored.difference(ended))], Result(warnings=tuple(warnings))
 
 
 def after_service_removal(state: ClusterState, service: Service) -> list[Delete]:

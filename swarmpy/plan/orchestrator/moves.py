@@ -17,7 +17,7 @@ from swarmpy.plan.nodes.status import is_emptying, is_reachable, is_shutting_dow
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.slots import is_template_dirty
 from swarmpy.plan.scheduler.volumes import can_switch_copy
-from swarmpy.plan.volumes import data
+from swarmpy.plan.volumes import data, scratch
 from swarmpy.state.cluster_state import ClusterState
 
 STARTED_LABEL = "io.swarmpy.move-started"
@@ -73,9 +73,7 @@ def has_data(state: ClusterState, task: Task) -> bool:
 def _has_own_data(state: ClusterState, task: Task) -> bool:
     for item in data.classify(state, task):
         if item.is_local_volume:
-            if not (
-                can_switch_copy(state, item.source, task) or data.has_only_logs(state, task, item.source)
-            ):
+            if not (can_switch_copy(state, item.source, task) or item.source in scratch.sources(state, task)):
                 return True
         elif item.holds_data and item.kind != "remote" and (item.source or item.is_only_writer):
             return True

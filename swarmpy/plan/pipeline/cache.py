@@ -203,7 +203,7 @@ class PlannerCache:
                 self._mark_all_dirty(service_id, cached)
 
     def _sync_choices(self, old: ClusterState, state: ClusterState) -> None:
-        """Mark dirty the services that a changed choice may apply to. A preview's name extends its parent's."""
+        """Mark dirty the services that a changed choice may apply to, which include those of previews."""
         names = (key.partition("/")[2] for key in changed_ids(old.choices, state.choices))
         if prefixes := tuple(name.partition("_")[0] for name in names):
             for service_id, cached in self.services.items():

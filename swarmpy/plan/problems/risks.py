@@ -121,8 +121,8 @@ def unnamed_volumes(facts: Facts) -> Iterator[Problem]:
     """Yield the services with one replica that have data where only their image declares a volume."""
     for service in filter(has_one_replica, facts.state.services):
         for task in image_volumes.running_tasks(facts.state, service)[:1]:
-            kept = image_volumes.kept_paths(task)
-            lost = image_volumes.unkept_paths(task)
+            kept = image_volumes.kept_paths(facts.state, task)
+            lost = image_volumes.unkept_paths(facts.state, task)
             if lost:
                 detail = f"its data in {listed(lost)} is lost whenever its task is replaced"
             else:

@@ -10,7 +10,7 @@ from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
 from swarmpy.plan.problems.risks import of_service
 from swarmpy.plan.volume_lifecycle import unmounted
-from swarmpy.plan.volumes import foreign
+from swarmpy.plan.volumes import foreign, scratch
 from swarmpy.plan.volumes.kept import kept_volumes
 
 
@@ -21,6 +21,8 @@ def left_volume_problems(facts: Facts) -> Iterator[Problem]:
             continue
         service = facts.state.service_named(volume.kept_for.service)
         if service is None or volume.dismissed or facts.now - volume.updated_at > EVENT_LIFETIME:
+            continue
+        if scratch.is_scratch_path(facts.state, service.name, volume.kept_for.path):
             continue
         yield Problem(
             kind="volume-left",

@@ -135,7 +135,7 @@ def _first_use(state: ClusterState, record: Volume | BindSource) -> int:
 def _is_minor(item: Storage) -> bool:
     """Return whether the mount is for logs, sockets, temporary files or backups."""
     names = {posixpath.basename(posixpath.normpath(path)) for path in (item.source, item.target)}
-    is_scratch = not item.holds_data or storage.is_scratch_volume(item.target, "")
+    is_scratch = not item.holds_data or storage.is_scratch_path(item.target)
     return is_scratch or not _SIDE_NAMES.isdisjoint(names)
 
 

@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Collection, Iterator
 
-from swarmpy.model import storage
+from swarmpy.model import databases
 from swarmpy.model.images import repository_of
 from swarmpy.model.labels import cron
 from swarmpy.model.lifecycle import TaskState
@@ -87,7 +87,7 @@ def ran_on_data(state: ClusterState, release: Release) -> bool:
 def _reaches_data(state: ClusterState, release: Release, name: str) -> bool:
     """Return whether the service has data, or may call one that has. Any may call its stack's database."""
     images = (spec.image for spec in history.specs_of(state, release).values())
-    if any(storage.is_database(repository_of(image)) for image in images):
+    if any(databases.of_image(repository_of(image)) for image in images):
         return True
     if (service := state.service_named(name)) is None:
         return True  # it was removed, so what it called is unknown

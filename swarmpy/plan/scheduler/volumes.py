@@ -48,6 +48,7 @@ from swarmpy.plan.volumes import (
     replica_notes,
     replicas,
     restores,
+    scratch,
     shared,
     sharing,
     survey,
@@ -479,11 +480,11 @@ class VolumePlacement:
         is_followed = shared.followed_volumes(state, service, task) or binds.pinned_paths(
             state, service, task
         )
-        with_logs = data.nodes_with_logs(state, task)
-        if not (unusable or group or outdated or is_followed or with_logs):
+        with_scratch = scratch.last_nodes(state, task)
+        if not (unusable or group or outdated or is_followed or with_scratch):
             return None
         allowed = frozenset(state.nodes.rows.keys() - unusable.keys())
-        favoured = allowed & with_logs or allowed - outdated or allowed
+        favoured = allowed & with_scratch or allowed - outdated or allowed
         for other in group:
             expressions = other.view.task_template.placement.constraints
             fitting = {key for key in favoured if constraints.node_matches(expressions, state.nodes[key])}
@@ -517,7 +518,11 @@ class VolumePlacement:
                             f"volume {name}, which {user_of(other).name} mounts with other options",
                             "use the same definition, or another name",
                         )
-            if not is_local(requested) or requested.image_path or data.has_only_logs(state, task, name):
+            if (
+                not is_local(requested)
+                or requested.image_path
+                or scratch.is_dispensable(state, task, requested)
+            ):
                 continue
             for item in copies:
                 if writer := _single_writer_of(state, service, task, item):

@@ -11,8 +11,8 @@ from swarmpy.model.labels.volumes import NONE, REQUIRED
 from swarmpy.model.objects import Service, Volume, VolumeUser
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volume_lifecycle.inference import can_meet, stays_at_one
+from swarmpy.plan.volumes import data
 from swarmpy.plan.volumes.affinity import affinity_of, shared_by, spreads_on_purpose
-from swarmpy.plan.volumes.data import has_only_logs
 from swarmpy.plan.volumes.mounts import is_local, mounts_volume
 from swarmpy.state.cluster_state import ClusterState
 
@@ -51,7 +51,8 @@ def _nodes_by_service(state: ClusterState, name: str) -> dict[str, set[str]]:
             if service is None or not user.slot or _wants_separate_copies(state, service, name):
                 continue
             task = new_task(state.at, state, service, user.slot, origin="volume")
-            if mounts_volume(state, task, volume) and not has_only_logs(state, task, name):
+            is_scratch = any(one.source == name and one.is_scratch for one in data.classify(state, task))
+            if mounts_volume(state, task, volume) and not is_scratch:
                 nodes.setdefault(service.id, set()).add(volume.node_id)
     return nodes
 

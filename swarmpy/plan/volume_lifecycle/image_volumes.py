@@ -7,28 +7,26 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.orchestrator.slots import is_dirty, new_task
 from swarmpy.plan.volume_lifecycle import unmounted
+from swarmpy.plan.volumes import data
 from swarmpy.plan.volumes.kept import applies_to, mounted_paths
-from swarmpy.plan.volumes.mounts import is_from_image, volume_mounts
 from swarmpy.state.cluster_state import ClusterState
 
 NAME_IT = "mount a named volume there, or a tmpfs if the data is disposable"
 
 
-def kept_paths(task: Task) -> set[str]:
-    """Return the paths of the task's image volumes that outlast it."""
-    return {mount.target for mount in volume_mounts(task.template) if is_from_image(mount)} - _unused(task)
+def kept_paths(state: ClusterState, task: Task) -> set[str]:
+    """Return the paths of the task's image volumes that hold data and outlast it."""
+    return {item.target for item in _with_data(state, task) if item.source}
 
 
-def unkept_paths(task: Task) -> set[str]:
-    """Return the paths of the task's image volumes that no later task gets."""
-    return set(task.status.image_volumes) - mounted_paths(task.template) - _unused(task)
+def unkept_paths(state: ClusterState, task: Task) -> set[str]:
+    """Return the paths of the task's image volumes that hold data, and that no later task gets."""
+    return {item.target for item in _with_data(state, task) if not item.source}
 
 
-def _unused(task: Task) -> set[str]:
-    """Return the paths that the task's image may declare in vain. MongoDB has one for config servers."""
-    container = task.view.container
-    is_config_server = any("--configsvr" in word for word in (*container.command, *container.args))
-    return set() if is_config_server else {"/data/configdb"}
+def _with_data(state: ClusterState, task: Task) -> list[data.Storage]:
+    """Leave out scratch, and what is unwritten, such as the folder above a mount at PGDATA."""
+    return [item for item in data.classify(state, task) if item.kind == "image" and item.holds_data]
 
 
 def describe_kept(paths: Iterable[str]) -> str:
@@ -55,9 +53,11 @@ def deployment_warnings(state: ClusterState, service: Service) -> list[str]:
     kept = set[str]()
     warnings = [f"service {service.name}: {what}: {fix}" for what, fix in unmounted.findings(state, service)]
     for task in (task for task in running if task.spec_version == service.spec_version):
-        from_image = kept_paths(task) if applies_to(state, service) else set()
+        from_image = kept_paths(state, task) if applies_to(state, service) else set()
         kept |= from_image.intersection(task.status.image_volumes)
-        lost |= set(task.status.image_volumes) - from_image - _unused(task)
+        lost |= (kept_paths(state, task) | unkept_paths(state, task)).intersection(
+            task.status.image_volumes
+        ) - from_image
     if lost:
         warnings.append(
             f"service {service.name} loses the data in {', '.join(sorted(lost))} whenever a task is "
@@ -88,8 +88,8 @@ def update_warnings(state: ClusterState, old: Service | None, new: Service) -> l
         return []
     losses: list[tuple[Task, set[str]]] = []
     for task in running_tasks(state, old):
-        paths = unkept_paths(task)
-        if kept := kept_paths(task):
+        paths = unkept_paths(state, task)
+        if kept := kept_paths(state, task):
             successor = new_task(state.at, state, new, task.slot_key, origin="volume")
             paths |= kept - mounted_paths(successor.template)
         if paths and is_dirty(new, task, state.nodes.get(task.node_id)):

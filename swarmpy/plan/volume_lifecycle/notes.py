@@ -9,10 +9,9 @@ from swarmpy.model.objects import Node, Task, Volume, VolumeUser
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volume_lifecycle.moves import choose_target, volumes_moving_with
 from swarmpy.plan.volume_lifecycle.relocation import must_leave
-from swarmpy.plan.volumes import binds, replica_notes, replicas
+from swarmpy.plan.volumes import binds, replica_notes, replicas, scratch
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.copies import is_old_copy, start_elsewhere
-from swarmpy.plan.volumes.data import has_only_logs
 from swarmpy.plan.volumes.homes import is_pinned, keeps_data_of
 from swarmpy.plan.volumes.lineage import predecessors
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, user_of, volume_mounts
@@ -106,7 +105,7 @@ def departure_warnings(state: ClusterState, node: Node, tasks: Iterable[Task]) -
                 warnings[replica_notes.drain_warning(state, replicated, node)] = None
                 continue
             is_tied = (
-                user.slot and affinity_of(state, service) != NONE and not has_only_logs(state, task, name)
+                user.slot and affinity_of(state, service) != NONE and name not in scratch.sources(state, task)
             )
             if not is_tied or not is_local(state.volume_on(name, node.id) or requested):
                 continue

@@ -287,8 +287,7 @@ def _is_required_by(state: ClusterState, volume: Volume, user: VolumeUser) -> bo
     if service is None or not user.slot:
         return bool(user.slot) and affinity_of(state, None) == AUTO
     task = new_task(state.at, state, service, user.slot, origin="volume")
-    if volume.kept_for:
-        mounts = data.classify(state, task)
-        if not any(item.source == volume.name and item.holds_data for item in mounts):
-            return False
+    mounts = [item for item in data.classify(state, task) if item.source == volume.name]
+    if any(item.is_scratch for item in mounts) or (volume.kept_for and not mounts):
+        return False
     return is_pinned(state, service, task)

@@ -24,7 +24,7 @@ from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler.volumes import obstacle_at_home
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volume_lifecycle.moves import choose_target, next_tasks, volumes_moving_with
-from swarmpy.plan.volumes import data, shared
+from swarmpy.plan.volumes import scratch, shared
 from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes, owners, shared_by, sharers
 from swarmpy.plan.volumes.homes import find_home
 from swarmpy.plan.volumes.mounts import task_volumes, tasks_using
@@ -85,7 +85,7 @@ def must_leave(state: ClusterState, volume: Volume, node: Node | None = None) ->
             task = new_task(state.at, state, service, user.slot, origin="volume")
             followed = () if volume.unwritten else shared.followed_volumes(state, service, task)
             is_tied = volume.name in (*exclusive_volumes(state, service, task), *followed)
-            if is_tied and not data.has_only_logs(state, task, volume.name):
+            if is_tied and volume.name not in scratch.sources(state, task):
                 return True
     return False
 

@@ -62,7 +62,7 @@ def renewal_warnings(state: ClusterState, old: Service | None, new: Service) -> 
     if not (is_named or any(entry.startswith("WORDPRESS_DB_") for entry in container.env)):
         return
     task = new_task(state.at, state, new, 1, origin="volume")
-    if _WORDPRESS_ROOT not in kept_paths(task) or _is_store(task):
+    if _WORDPRESS_ROOT not in kept_paths(state, task) or _is_store(task):
         return
     problem = f"WordPress in {_WORDPRESS_ROOT} stays as it is, because its image fills only an empty volume"
     if any(

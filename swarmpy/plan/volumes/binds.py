@@ -19,7 +19,7 @@ from swarmpy.model.objects import BindContent, BindSource, Node, Service, Task
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import has_same_address, is_reachable
-from swarmpy.plan.volumes import data
+from swarmpy.plan.volumes import data, scratch
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, spreads_on_purpose
 from swarmpy.plan.volumes.mounts import node_name, user_of
 from swarmpy.state.changes import Change, Delete, Put
@@ -52,7 +52,7 @@ def pinned_paths(state: ClusterState, service: Service | None, task: Task) -> tu
     if not paths or service is None or affinity_of(state, service) == NONE:
         return ()
     free = {item.path for item in _records(state, paths) if item.content == "special"}
-    free.update(data.log_folders(task.view.container))
+    free.update(scratch.sources(state, task))
     return tuple(path for path in paths if path not in free)
 
 
@@ -62,8 +62,11 @@ def pinned_sources(state: ClusterState) -> list[BindSource]:
     def pins(service: Service | None, path: str) -> bool:
         if service is None or affinity_of(state, service) == NONE:
             return False
-        mounts = (one for one in service.view.task_template.container.mounts if one.type == "bind")
-        return any(one.may_be_data and posixpath.normpath(one.source) == path for one in mounts)
+        container = service.view.task_template.container
+        mounts = (one for one in container.mounts if posixpath.normpath(one.source) == path)
+        return any(
+            one.may_be_data and not scratch.applies_to(state, service.name, container, one) for one in mounts
+        )
 
     local = (item for item in state.bind_sources if item.content not in ("network", "special"))
     return [

@@ -3,8 +3,8 @@
 What a task has written to a mount is data, whoever declared the mount. Planners that differ on purpose choose
 among the properties of `Storage`:
 
-- `holds_data`: the task must not start without it. Scratch files are left out, because waiting for them would
-  cost availability.
+- `holds_data`: the task must not start without it. scratch.py has the exceptions, for which waiting would
+  only cost availability.
 - `is_written`: the task may change files there, scratch files too. This decides where caution costs little.
 - `is_reused`: the slot's next task writes to the same files, so the two must not overlap unasked.
 """
@@ -12,27 +12,24 @@ among the properties of `Storage`:
 import posixpath
 from dataclasses import dataclass
 from functools import lru_cache
-from operator import attrgetter
 from typing import Literal
 
-from swarmpy.model import storage
+from swarmpy.model import databases, storage
 from swarmpy.model.images import repository_of
 from swarmpy.model.labels.volumes import SHARED
-from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.model.specs import ContainerSpec, Mount, template_view
+from swarmpy.model.specs import Mount, template_view
+from swarmpy.plan.volumes import scratch
 from swarmpy.plan.volumes.affinity import (
     affinity_of,
     contested_volumes,
     has_one_replica,
     protects_data,
-    sharers,
     stays_local,
     unshared_names,
 )
 from swarmpy.plan.volumes.mounts import (
     ANONYMOUS_LABEL,
-    NamedVolume,
     is_disposable,
     is_local,
     requested_volume,
@@ -103,7 +100,7 @@ def classify(state: ClusterState, task: Task, service: Service | None = None) ->
     targets = {posixpath.normpath(mount.target) for mount in mounts}
     for path in task.status.image_volumes:
         if path not in targets:
-            is_scratch = is_scratch_volume(state, task, path)
+            is_scratch = scratch.is_scratch_volume(state, task, path)
             found.append(
                 Storage(
                     kind="image",
@@ -123,12 +120,18 @@ def _volume(
     """Classify a volume mount. `expanded` is None if no later task gets the same volume."""
     volume = requested_volume(expanded or mount)
     kind: Kind = "volume"
-    is_scratch = is_disposable(mount) or (bool(mount.source) and expanded is None)
+    if expanded is not None:
+        is_scratch = scratch.is_dispensable(state, task, volume)
+    else:  # a name with the task's ID says that no later task needs it
+        is_scratch = (
+            bool(mount.source)
+            or is_disposable(mount)
+            or scratch.is_scratch_path(state, task.service_name, mount.target)
+        )
     if not stays_local(state, volume):
         kind = "remote"
     elif volume.image_path:
         kind = "image"
-        is_scratch = is_scratch_volume(state, task, volume.image_path)
     elif expanded is None or ANONYMOUS_LABEL in volume.labels:
         kind = "anonymous"
     if service is None or (kind == "remote" and isinstance(task.slot_key, str)):
@@ -158,7 +161,7 @@ def _bind(state: ClusterState, service: Service | None, task: Task, mount: Mount
         source=path,
         target=mount.target,
         is_written=mount.may_store_data,
-        is_scratch=not mount.may_be_data or "special" in contents or path in log_folders(task.view.container),
+        is_scratch=not mount.may_be_data or "special" in contents or path in scratch.sources(state, task),
         is_only_writer=mount.may_store_data and is_alone,
     )
 
@@ -170,42 +173,6 @@ def bound_paths(template: str) -> tuple[str, ...]:
     return tuple(sorted({posixpath.normpath(mount.source) for mount in mounts if mount.may_be_data}))
 
 
-def log_mounts(container: ContainerSpec) -> list[Mount]:
-    """Return the writable mounts that hold only logs. Those of a database may be part of its data."""
-    found = [
-        one
-        for one in container.mounts
-        if one.may_store_data and storage.is_log_folder(one.source, one.target)
-    ]
-    if not found or storage.needs_own_copies(
-        repository_of(container.image), (one.target for one in container.mounts)
-    ):
-        return []
-    others = {one.source for one in container.mounts if one not in found}
-    return [one for one in found if one.source and "{{" not in one.source and one.source not in others]
-
-
-def log_folders(container: ContainerSpec) -> tuple[str, ...]:
-    """Return the bind sources of `log_mounts`. They tie no task to a node, which creates them if needed."""
-    return tuple(posixpath.normpath(one.source) for one in log_mounts(container) if one.type == "bind")
-
-
-def has_only_logs(state: ClusterState, task: Task, name: str) -> bool:
-    """Return whether a volume holds the task's logs, and no other replicated service reads them."""
-    is_for_logs = any(mount.source == name for mount in log_mounts(task.view.container))
-    return is_for_logs and len(sharers(state.services).get(name, ())) <= 1
-
-
-def nodes_with_logs(state: ClusterState, task: Task) -> set[str]:
-    """Return the IDs of the nodes on which the task's slot last wrote to its `log_mounts`."""
-    found = set()
-    for mount in log_mounts(task.view.container):
-        source = posixpath.normpath(mount.source)
-        records = state.bind_sources_at(source) if mount.type == "bind" else state.volumes_named(source)
-        found |= {item.node_id for item in records if user_of(task) in item.users}
-    return found
-
-
 def needs_name(mount: Mount) -> bool:
     """Return whether the mount is an anonymous volume in which a task can store data on its node."""
     is_anonymous = mount.type in ("", "volume") and not mount.source and not is_disposable(mount)
@@ -213,38 +180,8 @@ def needs_name(mount: Mount) -> bool:
 
 
 def is_database(task: Task) -> bool:
-    """Return whether the task's image is a known database other than a cache."""
-    container = task.view.container
-    return storage.is_database(repository_of(container.image), container.settings)
-
-
-def is_scratch_volume(state: ClusterState, task: Task, path: str) -> bool:
-    """Return whether the task can start without the files in its image's `VOLUME` at `path`.
-
-    It can if its node last reported the volume as empty. A known database may have been filled since, so that
-    report counts only if the database has another mount for its data.
-    """
-    container = task.view.container
-    if storage.is_scratch_volume(path, repository_of(container.image), container.settings):
-        return True
-    declared = (mount for mount in container.mounts if not requested_volume(mount).image_path)
-    if is_database(task) and not any(mount.may_store_data and _is_data_mount(mount) for mount in declared):
-        return False
-    last = task
-    if task.status.state < TaskState.STARTING:
-        earlier = (item for item in state.tasks_of(task.service_id) if item.slot_key == task.slot_key)
-        started = (item for item in earlier if item.node_id and item.status.state >= TaskState.STARTING)
-        last = max(started, key=attrgetter("created_at", "id"), default=task)
-    return path in last.status.empty_volumes
-
-
-def is_dispensable(state: ClusterState, task: Task, volume: NamedVolume) -> bool:
-    """Return whether the task mounts the volume for its image, and `is_scratch_volume` holds."""
-    return bool(volume.image_path) and is_scratch_volume(state, task, volume.image_path)
-
-
-def _is_data_mount(mount: Mount) -> bool:
-    return mount.type != "bind" or mount.may_be_data
+    """Return whether the task's image is a known database."""
+    return bool(databases.of_image(repository_of(task.view.container.image)))
 
 
 def other_users(state: ClusterState, task: Task, item: Storage) -> list[tuple[Service, bool]]:

@@ -8,7 +8,7 @@ from swarmpy.model.labels.volumes import FROM_LABEL, NONE, REQUIRED
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_reachable, is_rebooting
-from swarmpy.plan.volumes import binds, data, replicas
+from swarmpy.plan.volumes import binds, replicas, scratch
 from swarmpy.plan.volumes.affinity import (
     affinity_of,
     exclusive_volumes,
@@ -58,12 +58,12 @@ def find_home(state: ClusterState, task: Task, service: Service | None = None) -
             shared = [only]  # its writer was removed
         if copies := shared or sources.get(name) or _inherited(state, service, task, name):
             sources[name] = copies
-    logs = {name: sources.pop(name) for name in list(sources) if data.has_only_logs(state, task, name)}
+    left = {name: sources.pop(name) for name in sorted(sources.keys() & scratch.sources(state, task))}
     optional = _take_scratch_volumes(state, task, service, sources)
     if not sources:
         sources = optional
         optional = {}
-    optional |= logs
+    optional |= left
     by_node: dict[str, list[Volume]] = {}
     for volume in (item for copies in sources.values() for item in copies):
         by_node.setdefault(volume.node_id, []).append(volume)
@@ -90,12 +90,12 @@ def find_home(state: ClusterState, task: Task, service: Service | None = None) -
 def _take_scratch_volumes(
     state: ClusterState, task: Task, service: Service | None, sources: dict[str, list[Volume]]
 ) -> dict[str, list[Volume]]:
-    """Remove from `sources` the image's volumes that hold no data, and return those whose node is not lost.
+    """Remove from `sources` the unnamed volumes that hold no data, and return those whose node is not lost.
     They never outweigh other volumes, and no task waits for a lost one.
     """
     taken = {}
     for name, requested in task_volumes(state, task, "", service).items():
-        copies = sources.pop(name, []) if data.is_dispensable(state, task, requested) else []
+        copies = sources.pop(name, []) if scratch.is_dispensable(state, task, requested) else []
         nodes = ((item, state.nodes.get(item.node_id)) for item in copies)
         if reachable := [item for item, node in nodes if is_reachable(node) or is_rebooting(node)]:
             taken[name] = reachable

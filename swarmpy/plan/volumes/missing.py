@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan.volumes.affinity import protects_data
-from swarmpy.plan.volumes.data import is_dispensable
 from swarmpy.plan.volumes.mounts import NamedVolume, has_data, is_plain, task_volumes, volume_mounts
+from swarmpy.plan.volumes.scratch import is_dispensable
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from swarmpy.model import status_text
+from swarmpy.model.choices import SCRATCH
 from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task, Volume
@@ -96,6 +97,8 @@ def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wa
     remedy = remedy or f"{start}import a backup on another node with 'swarmpy volume import'"
     if lost is None or replicas.active(state, lost.name):
         return Wait(text, remedy)
+    if lost.kept_for and len(names) == 1:
+        remedy += f"; or call it scratch with '{SCRATCH.command(lost.kept_for.service, lost.kept_for.path)}'"
     forget = f"swarmpy volume rm --force --node {node_name(state, node_id)} {' '.join(names)}"
     return Wait(text, f"{remedy}; or start empty with '{forget}'", is_complete=True)
 

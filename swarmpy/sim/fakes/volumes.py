@@ -216,7 +216,7 @@ class SimVolumes:
     async def create_folders(self, wanted: VolumeFolders) -> None:
         """Do nothing, because a simulated volume has no folders."""
 
-    async def create_log_folder(self, path: str) -> None:
+    async def create_scratch_folder(self, path: str) -> None:
         """Do nothing, because every folder exists."""
 
     async def link_database(self, container_id: str, link: DatabaseLink, supplied: Mapping[str, str]) -> None:

@@ -3,7 +3,7 @@
 from swarmpy.api.volumes import operations
 from swarmpy.features.snapshots.plan import placement as holders
 from swarmpy.plan.scheduler import volumes as placement
-from swarmpy.plan.volumes import binds, data, sharing, survey, writers
+from swarmpy.plan.volumes import binds, scratch, sharing, survey, writers
 from swarmpy.sim.mutants.base import Patch, bug
 
 
@@ -14,7 +14,7 @@ def _not_awaited() -> list[Patch]:
 
 @bug("image-volume-not-awaited", "a task leaves the data in its image's VOLUME", scenario="volumes")
 def _image_volume_not_awaited() -> list[Patch]:
-    return [(data, "is_scratch_volume", lambda *_: True)]
+    return [(scratch, "is_scratch_volume", lambda *_: True)]
 
 
 @bug("folder-not-awaited", "a task starts on another node's empty bind source", scenario="volumes")

@@ -10,6 +10,7 @@ from swarmpy.features.snapshots.plan.manifest import Results, conclude
 from swarmpy.features.snapshots.plan.problems import snapshot_problems
 from swarmpy.features.snapshots.plan.risks import unprotected_volumes, unsaved_volumes
 from swarmpy.model import commands as c
+from swarmpy.model.commands import SetChoices
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import (
     Follow,
@@ -259,22 +260,11 @@ def test_only_a_pinned_bind_mount_is_read(cluster, spec):
     assert cluster.due_in() is None
 
 
-@pytest.mark.parametrize(
-    ("container", "is_data"),
-    [
-        ({}, False),
-        ({"Args": ["--appendonly", "no", "--save", "", "--maxmemory", "1gb"]}, False),
-        ({"Args": ["redis-server", "--appendonly", "yes"]}, True),
-        ({"Command": ["sh", "-c", 'redis-server --appendonly "yes" --requirepass $P']}, True),
-        ({"Args": ["--save 60 1"]}, True),
-        ({"Args": ["/etc/redis/redis.conf"]}, True),
-        ({"Env": ["REDIS_AOF_ENABLED=yes"]}, True),
-    ],
-)
-def test_redis_is_data_if_it_was_asked_to_keep_any(cluster, container, is_data):
-    raw = json.loads(cache())
-    raw["TaskTemplate"]["ContainerSpec"] |= container
-    cluster.deploy(json.dumps(raw))
+@pytest.mark.parametrize("is_data", [True, False])
+def test_redis_is_data_unless_it_is_called_scratch(cluster, is_data):
+    cluster.deploy(cache())
+    if not is_data:
+        cluster.submit(SetChoices(name="db", choices=("scratch=/data",)))
     report(cluster)
     assert cluster.snapshot(LocalVolume(name=NAME)).stored == is_data
     assert [item.holds_data for item in classify(cluster.state, cluster.slots()[0])] == [is_data]

@@ -54,15 +54,6 @@ def test_known_database_needs_a_mount(text, warns):
     assert ["has no mount for its data" in warning for warning in said(cluster)] == [True] * warns
 
 
-@pytest.mark.parametrize("arguments", [[], ["--configsvr"]])
-def test_only_a_config_server_of_mongodb_uses_its_second_volume(arguments):
-    cluster = SharingHarness()
-    cluster.deploy(service("mongo:8", Args=arguments, Mounts=[VOLUME | {"Target": "/data/db"}]))
-    path = "/data/configdb"
-    report(cluster, cluster.slots()[0], image_volumes=(path,), reusable_volumes=((path, "a" * 64),))
-    assert len(said(cluster)) == len(arguments)
-
-
 @pytest.fixture
 def cluster():
     """A release has replaced `cluster.old`, which had a SQLite file in its container."""

@@ -90,6 +90,10 @@ def adopt_defaults(h):
 WITH_DATA = {
     "image": {"text": spec("db"), "path": "/data"},
     "empty database": {"text": spec("db", image="postgres:17"), "path": "/var/lib/postgresql", "empty": True},
+    "cache": {"text": spec("db", image="valkey/valkey:8"), "path": "/data"},
+    "cache that has yet to save": {"text": spec("db", image="redis:7"), "path": "/data", "empty": True},
+    "named logs": {"text": stateful(mounts=[mount("audit_logs") | {"Target": "/app/logs"}])},
+    "beside the system": {"text": stateful(mounts=[bind("/usr/share/nginx/html")])},
     "volume": {"text": stateful()},
     "anonymous": {"text": stateful(mounts=[mount("")])},
     "bind": {"text": stateful(mounts=[bind()])},
@@ -98,7 +102,7 @@ WITH_DATA = {
 }
 FAILING_OVER = {
     "empty": {"text": spec("db"), "path": "/data", "empty": True},
-    "cache": {"text": spec("db", image="valkey/valkey:8"), "path": "/data"},
+    "anonymous cache": {"text": stateful(mounts=[mount("") | {"Target": "/var/cache/app"}])},
     "logs": {"text": spec("db", image="mysql"), "path": "/var/log/mysql"},
     "temporary": {"text": spec("db"), "path": "/tmp"},
     "dependencies": {"text": spec("db"), "path": "/app/node_modules"},
@@ -405,7 +409,7 @@ def test_a_task_goes_on_when_its_node_first_reports_a_boot_id():
     assert [item.id for item in h.slots()] == [task.id]
 
 
-@pytest.mark.parametrize("kind", ["empty", "cache", "replicas", "none", "read-only", "several writers"])
+@pytest.mark.parametrize("kind", ["empty", "temporary", "replicas", "none", "read-only", "several writers"])
 def test_other_tasks_leave_a_node_that_is_too_old(kind):
     h, home = started(**FAILING_OVER[kind], h=of_an_old_release())
     count = len(h.where())

@@ -41,7 +41,7 @@ def test_running_task_is_not_restarted_and_the_first_deployment_says_to_name_the
     assert "is kept" in warning
     assert "mount a named volume" in warning
     kinds = {item.kind for source in (*RISKS, *RULES.risks) for item in source(facts_of(cluster))}
-    assert {"volume-unnamed"} == {kind for kind in kinds if kind.startswith("volume")}
+    assert {"volume-unnamed", "volume-snapshot"} == {kind for kind in kinds if kind.startswith("volume")}
     [task] = cluster.slots()
     assert cluster.deploy(cache(template={"Placement": {"Constraints": ["node.role==worker"]}})) == ()
     assert cluster.slots() == [task]
@@ -87,9 +87,12 @@ def test_drain_moves_the_volume(cluster):
     assert not [item for item in find_problems(facts_of(cluster), RULES) if item.kind == "volume-left"]
 
 
-def test_lost_node_holds_nothing_back_and_that_notifies(cluster):
+def test_lost_node_holds_no_unwritten_volume_back_and_that_notifies():
+    cluster = SharingHarness()
+    cluster.deploy(spec("db"))
     used = []
     for _ in range(3):
+        report(cluster, empty=True)
         used += cluster.where()
         cluster.set_node(used[-1], state=NodeState.DOWN)
         cluster.settle()
@@ -104,8 +107,8 @@ def test_lost_node_holds_nothing_back_and_that_notifies(cluster):
 
 def test_named_volume_still_waits_and_outweighs_a_scratch_one():
     cluster = SharingHarness()
-    cluster.deploy(stateful(image="redis"))
-    report(cluster)
+    cluster.deploy(stateful())
+    report(cluster, path="/tmp")
     [home] = cluster.where()
     cluster.set_node(home, state=NodeState.DOWN)
     cluster.settle()
@@ -137,7 +140,8 @@ def test_other_services_get_a_new_volume_for_each_task(extra, shipped):
 
 
 def test_replica_that_remains_after_scaling_back_has_the_current_data(cluster):
-    assert any("start without the data" in text for text in cluster.deploy(cache(2, replicas=2)))
+    cluster.submit(c.SetChoices(name="db", choices=("scratch=/data",)))
+    cluster.deploy(cache(2, replicas=2))
     cluster.settle()
     report(cluster, OTHER)
     cluster.deploy(cache(2))

@@ -5,7 +5,8 @@ import pytest
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.specs import ContainerSpec, Mount
 from swarmpy.plan.problems.registry import find_problems
-from swarmpy.plan.volumes.data import log_mounts
+from swarmpy.plan.volumes import scratch
+from swarmpy.state.cluster_state import ClusterState
 from tests.features.rules import RULES
 from tests.plan.problems.harness import facts_of
 from tests.plan.volumes.harness import SharingHarness, drain, stateful
@@ -18,8 +19,8 @@ VOLUME = {"Type": "volume", "Source": "site_path.logs", "Target": "/var/log/ngin
     ("image", "source", "target", "is_log"),
     [
         ("nginx", "/srv/site/nginx", "/var/log/nginx/", True),
-        ("app", "/srv/site/logs", "/app/log", True),
-        ("app", "site_logs", "/app/logs", True),
+        ("app", "/srv/site/logs", "/app/log", False),
+        ("app", "site_logs", "/app/logs", False),
         ("app", "/srv/site/data", "/app/logs", False),
         ("app", "/srv/site/blog", "/app/blog", False),
         ("app", "/dev/log", "/dev/log", False),
@@ -31,7 +32,9 @@ VOLUME = {"Type": "volume", "Source": "site_path.logs", "Target": "/var/log/ngin
 )
 def test_what_counts_as_logs(image, source, target, is_log):
     mount = Mount(type="bind" if source.startswith("/") else "volume", source=source, target=target)
-    assert bool(log_mounts(ContainerSpec(image=image, mounts=(mount,)))) is is_log
+    assert (
+        scratch.applies_to(ClusterState(), "db", ContainerSpec(image=image, mounts=(mount,)), mount) is is_log
+    )
 
 
 @pytest.mark.parametrize("mount", [FOLDER, VOLUME])

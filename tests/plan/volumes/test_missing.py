@@ -7,8 +7,9 @@ from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.volumes.missing import expected_volumes
+from tests.plan.harness import spec
 from tests.plan.volumes.harness import SharingHarness, mount, stateful
-from tests.plan.volumes.image_volumes import cache, report
+from tests.plan.volumes.image_volumes import report
 
 
 def expected_by_successor(cluster):
@@ -53,11 +54,11 @@ def test_task_waits_until_a_remedy(replicas, remedy):
         stateful(affinity="preferred"),
         stateful(mounts=[mount() | {"ReadOnly": True}]),
         stateful(mounts=[mount(type="none", o="bind", device="/srv")]),
-        cache(),
+        spec("db"),
     ],
 )
 def test_no_task_waits_for_a_volume_that_held_nothing_or_that_it_can_do_without(text):
     cluster = SharingHarness()
     cluster.deploy(text)
-    report(cluster, empty="redis" not in text)
+    report(cluster, empty=True)
     assert expected_by_successor(cluster)[1] == ()

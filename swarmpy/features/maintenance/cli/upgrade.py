@@ -8,7 +8,7 @@ from typing import NamedTuple
 from swarmpy import __version__
 from swarmpy.cli import upgrade_check
 from swarmpy.cli.commands.node import python_source
-from swarmpy.cli.format.output import echo, warn
+from swarmpy.cli.format.output import echo, echo_lines, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
 from swarmpy.features.maintenance.cli.machine import Machine
@@ -85,6 +85,7 @@ def upgrade(parsed: ParsedArgs) -> int:
             releases = _install(run, list(nodes), choice)
             run.each(releases, partial(_switch, run, releases))
         echo(f"{', '.join(sorted(item.name for item in run.machines.values()))}: swarmpy {__version__}")
+        echo_lines(upgrade_check.describe_choices(reader.get) if nodes else [])
         if run.skipped:
             names = " ".join(sorted(run.skipped))
             warn(f"Workers that are down were left out. When they are back: swarmpy node upgrade {names}")

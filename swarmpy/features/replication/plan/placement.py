@@ -27,9 +27,9 @@ from swarmpy.plan.volume_lifecycle.moves import misfit, next_tasks, node_info
 from swarmpy.plan.volumes import durability, replicas
 from swarmpy.plan.volumes.affinity import sharers
 from swarmpy.plan.volumes.copies import is_occupied, is_superseded
-from swarmpy.plan.volumes.data import is_dispensable
 from swarmpy.plan.volumes.durability import Safety, safety
 from swarmpy.plan.volumes.mounts import is_local, task_volumes, tasks_using
+from swarmpy.plan.volumes.scratch import is_dispensable
 from swarmpy.plan.volumes.shared import current_copies
 from swarmpy.state.cluster_state import ClusterState
 

@@ -4,12 +4,19 @@ from collections.abc import Iterator
 from functools import partial
 
 from swarmpy.features.replication.plan import placement
+from swarmpy.model.choices import SCRATCH
+from swarmpy.model.kinds import SERVICE
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.replication import format_size
-from swarmpy.model.objects import ReplicatedVolume
+from swarmpy.model.objects import ReplicatedVolume, Service
+from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.problem_types import Facts, Problem, Severity
-from swarmpy.plan.volumes import durability, replica_notes, replicas
+from swarmpy.plan.problems.risks import of_service
+from swarmpy.plan.releases.history import stack_of
+from swarmpy.plan.volumes import data, durability, replica_notes, replicas
+from swarmpy.plan.volumes.affinity import has_one_replica, protects_data, sharers
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
@@ -111,6 +118,36 @@ def _size_problems(volume: ReplicatedVolume) -> Iterator[Problem]:
         grow = f"swarmpy volume replicate {volume.name} --size {format_size(2 * volume.capacity)}"
         fix = "raise the size under x-replicated" if volume.declared else f"run '{grow}'"
         yield _problem(volume, "volume-full", severity, "Nearly full", detail, fix)
+
+
+def image_data(facts: Facts) -> Iterator[Problem]:
+    """Yield the services whose image's volumes alone keep a stack with replicated ones from failing over."""
+    state = facts.state
+    live = (volume for volume in state.replicated_volumes if volume.is_active)
+    stacks = {stack_of(service) for one in live for service, _ in sharers(state.services).get(one.name, ())}
+    for stack in sorted(stacks - {""}):
+        tied = {service.name: _local_data(state, service) for service in owned(state, SERVICE, stack)}
+        if any(item.kind != "image" for items in tied.values() for item in items):
+            continue
+        for service in owned(state, SERVICE, stack):
+            if paths := sorted(item.target for item in tied[service.name]):
+                detail = (
+                    f"stack {stack} has replicated volumes, but would wait for the data in {listed(paths)}"
+                )
+                fix = (
+                    f"mount a replicated volume at {paths[0]}, or if it is only a cache, run "
+                    f"'{SCRATCH.command(service.name, paths[0])}'"
+                )
+                yield of_service("volume-failover", service, "Cannot fail over", detail, fix)
+
+
+def _local_data(state: ClusterState, service: Service) -> list[data.Storage]:
+    """Return what a single replica waits for on its node."""
+    if service.view.is_job or not has_one_replica(service) or not protects_data(state, service):
+        return []
+    mounts = data.classify(state, new_task(state.at, state, service, 1, origin="volume"))
+    own = (item for item in mounts if item.holds_data and item.source and item.kind != "remote")
+    return [item for item in own if not replicas.active(state, item.source)]
 
 
 def risks(facts: Facts) -> Iterator[Problem]:

@@ -11,9 +11,9 @@ from swarmpy.model.snapshots import is_path
 from swarmpy.model.storage import is_anonymous
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volumes.binds import pinned_sources
-from swarmpy.plan.volumes.data import is_dispensable
 from swarmpy.plan.volumes.kept import kept_by_service
 from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_local, new_volume, requested_volume, task_volumes
+from swarmpy.plan.volumes.scratch import is_dispensable
 from swarmpy.state.cluster_state import ClusterState
 
 

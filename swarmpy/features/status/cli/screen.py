@@ -17,7 +17,7 @@ MAX_DETAILED = 4
 MAX_PROBLEMS = 8
 """So that it stays one screen, later problems lose their details, and the rest are only counted."""
 _DETAILED = ("open", "unknown", "note")
-_SPELLED_OUT = ("cleartext", "route-bypass", "database-password", "health-check")
+_SPELLED_OUT = ("cleartext", "route-bypass", "database-password", "health-check", "volume-failover")
 """The risks that are spelled out, once each, because they expose traffic or data, or hide a fault."""
 _ONLY_A_POINTER = re.compile(
     r"see (the causes with )?'[^']*'|run 'swarmpy doctor' on \S+|run '[^']*' to see why"

@@ -233,18 +233,15 @@ def _slots(state: ClusterState, service: Service, tasks: list[Task]) -> list[Slo
 def _written(state: ClusterState, service: Service, task: Task) -> Iterator[tuple[str, Mount]]:
     """Yield the task's mounts of volumes that its slot has written to, each with a node that has it."""
     user = user_of(task)
+    targets = {item.target for item in data.classify(state, task, service) if item.holds_data}
     nodes = {item.node_id for item in state.volumes_of(user) if user in item.users}
     candidates = [task.node_id] if task.node_id else [*sorted(nodes), ""]
     for node_id in candidates:
         for mount in task_mounts(state, task, node_id, service):
             copies = (item for item in state.volumes_named(mount.source) if node_id in ("", item.node_id))
             has_data = any(not item.missing and (user in item.users or not is_local(item)) for item in copies)
-            if has_data and not mount.read_only and not _is_scratch(mount):
+            if has_data and mount.target in targets:
                 yield node_id, mount
-
-
-def _is_scratch(mount: Mount) -> bool:
-    return requested_volume(mount).options.get("type") in ("tmpfs", "ramfs")
 
 
 def _successor(old: Mount, named: Mount | None, other: Mount | None, *, is_declared: bool) -> str | None:

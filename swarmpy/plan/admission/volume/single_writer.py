@@ -13,7 +13,7 @@ from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volume_lifecycle.image_volumes import kept_paths
 from swarmpy.plan.volume_lifecycle.inference import stays_at_one
-from swarmpy.plan.volumes import affinity, data, kept
+from swarmpy.plan.volumes import affinity, kept
 from swarmpy.plan.volumes.mounts import task_volumes, volume_mounts
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
@@ -37,9 +37,9 @@ def _check_image_volumes(state: ClusterState, old: Service, new: Service) -> Non
     if old.name not in kept.kept_by_service(state):
         return
     before, after = (new_task(state.at, state, item, 1, origin="volume") for item in (old, new))
-    lost = kept_paths(before) - kept.mounted_paths(after.template)
+    lost = kept_paths(state, before) - kept.mounted_paths(after.template)
     for mount in volume_mounts(before.template):
-        if mount.target in lost and not data.is_scratch_volume(state, before, mount.target):
+        if mount.target in lost:
             raise FailedPrecondition(
                 f"service {new.name} cannot have start-first, canaries or several replicas, because its "
                 f"tasks would start without the data in {mount.target}, where only its image declares a "

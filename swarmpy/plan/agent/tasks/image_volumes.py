@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model import storage
-from swarmpy.model.images import pushed_id, repository_of
+from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.limits import MAX_REPLICAS
 from swarmpy.model.objects import VolumeUser
@@ -138,6 +138,4 @@ def _paths_with_data(local: LocalTask, container: Container) -> set[str]:
         return set()
     empty = empty_paths(local, container, TaskState.SHUTDOWN)
     written = (path for path, _ in _created_volumes(local, container) if path not in empty)
-    spec = template_view(local.assigned.template).container
-    repository = repository_of(spec.image)
-    return {path for path in written if not storage.is_scratch_volume(path, repository, spec.settings)}
+    return {path for path in written if not storage.is_scratch_path(path)}

@@ -226,7 +226,7 @@ class Create:
     hostname: hostnames.Lookup | None = None
     definitions: tuple[NamedVolume, ...] = ()
     """The volumes to remove first if they exist with another device or other options."""
-    log_folders: tuple[str, ...] = ()
+    scratch_folders: tuple[str, ...] = ()
     """The bind sources to create if they are missing."""
 
 
@@ -240,7 +240,7 @@ class TakeOver:
     connections: tuple[Connection, ...] = ()
     hostname: hostnames.Lookup | None = None
     """Where the task's data says which hostname the container must have. The default is the one it has."""
-    log_folders: tuple[str, ...] = ()
+    scratch_folders: tuple[str, ...] = ()
     hooks_passed: int = 0
     """The `post_start` hooks that have run in the container. As under Compose, a restart repeats none."""
     devices: Request = NOTHING

@@ -57,7 +57,6 @@ from swarmpy.plan.agent.tasks.model import (
 )
 from swarmpy.plan.agent.tasks.mounts import Mounts, build_mounts
 from swarmpy.plan.devices import policy_violation
-from swarmpy.plan.volumes.data import log_folders
 
 _MESSAGES = {
     TaskState.ACCEPTED: "accepted",
@@ -464,7 +463,7 @@ def _plan_missing(now: int, node_state: WorkerState, local: LocalTask) -> tuple[
         task.expected_volumes,
         hostnames.lookup(task, body),
         definitions.to_check(node_state, local),
-        log_folders(template_view(task.template).container),
+        task.scratch_folders,
     )
     return (*reports, create)
 
@@ -485,7 +484,7 @@ def _plan_takeover(
     lookup = hostnames.lookup(task, body)
     if lookup is not None:
         lookup = hostnames.Lookup(lookup.sources, hostnames.record_of(task, offer.container.hostname))
-    folders = log_folders(template_view(task.template).container)
+    folders = task.scratch_folders
     hooks = in_place.hooks_passed(offer.owner, local)
     first = offer.container.first_task_id
     connections = tuple(

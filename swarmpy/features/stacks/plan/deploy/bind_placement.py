@@ -23,7 +23,7 @@ from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan import constraints
 from swarmpy.plan.api_socket import is_docker_socket
 from swarmpy.plan.scheduler import filters
-from swarmpy.plan.volumes import affinity
+from swarmpy.plan.volumes import affinity, scratch
 from swarmpy.plan.volumes.mounts import is_local, node_name, requested_volume, task_volumes
 from swarmpy.state.cluster_state import ClusterState
 
@@ -402,7 +402,10 @@ class ServiceBinds:
     def _holds_data(self, mount: Mount) -> bool:
         """Return whether the service must stay with what it writes there. A global one never moves."""
         special = any(self._known(key, mount).kind == "other" for key in self.nodes)
-        stays = self._follows_data() and not self._per_node
+        is_node_file = storage.is_beside_system(mount.source) and scratch.applies_to(
+            self._state, self.spec.name, self.spec.task_template.container, mount
+        )
+        stays = self._follows_data() and not self._per_node and not is_node_file
         return stays and may_hold_data(mount, self._bind(mount)) and not special and not self._sharing(mount)
 
     def _follows_data(self) -> bool:

@@ -23,7 +23,7 @@ from swarmpy.model.project_mounts import below
 from swarmpy.model.specs import Mount, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan.lookup.stacks import is_followed
-from swarmpy.plan.volumes.data import log_mounts
+from swarmpy.plan.volumes import scratch
 from swarmpy.state.cluster_state import ClusterState
 
 _TIME_ZONE_FILES = ("/etc/localtime", "/etc/timezone", "/etc/TZ")
@@ -77,7 +77,7 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
                 note = delivery.replace_mount(spec, mount.target, bind)
                 if not is_delivered(state.service_named(name), mount.target):
                     notes.append(note)
-        _leave_out_logs(service, services)
+        _leave_out_scratch(state, service, services)
         placement = service.place()
         placements[name] = replace(placement, notes=(*notes, *placement.notes))
         if placement.constraints:
@@ -93,13 +93,13 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
     return Resolution(resolved, tuple(directories), placements)
 
 
-def _leave_out_logs(service: ServiceBinds, services: list[ServiceBinds]) -> None:
-    """Let no folder for logs decide where the service runs, unless another service reads it there."""
+def _leave_out_scratch(state: ClusterState, service: ServiceBinds, services: list[ServiceBinds]) -> None:
+    """Let no scratch folder decide where the service runs, unless another service reads it there."""
     others = (
         one.spec for one in services if one is not service and not one.spec.mode.api_name.startswith("global")
     )
     theirs = [mount.source for spec in others for mount in checked_mounts(spec)]
-    for mount in log_mounts(service.spec.task_template.container):
+    for mount in scratch.folders(state, service.spec.name, service.spec.task_template.container):
         if mount in service.mounts and not storage.reaches(theirs, mount.source):
             service.mounts.remove(mount)
 

@@ -1,0 +1,65 @@
+"""Stores the choice `scratch` for each mount that 0.9.0 took for scratch by a name, so that it fails over.
+
+These names were guesses, and some such mounts hold data. As choices, their owners can see and end them.
+"""
+
+import posixpath
+import re
+from collections.abc import Iterator
+
+from swarmpy.model import databases, storage
+from swarmpy.model.choices import SCRATCH
+from swarmpy.model.images import repository_of
+from swarmpy.model.objects import Service
+from swarmpy.model.specs import ContainerSpec
+from swarmpy.plan.admission.choices import packed
+from swarmpy.plan.lookup.choices import Choice, unpacked
+from swarmpy.plan.volumes import kept, scratch
+from swarmpy.state.changes import Put
+from swarmpy.state.cluster_state import ClusterState
+
+_CACHES = ("Redis", "Valkey", "Memcached")
+_PERSISTENCE = re.compile(
+    r"""(appendonly|_AOF_ENABLED)[\s="']+yes|--save[\s="']+[1-9]|\.conf\b""", re.IGNORECASE
+)
+_LOG_NAME = re.compile(r"[/_.]logs?$")
+
+
+def of_services(state: ClusterState) -> Iterator[Put]:
+    """Add the choices that services lack. A job never waits, and a global task never moves."""
+    for service in state.services:
+        if service.view.mode.api_name != "replicated":
+            continue
+        container = service.view.task_template.container
+        paths = (*_cache_volumes(state, service), *_log_folders(state, container), *_system_paths(container))
+        key = f"service/{service.name}"
+        stored = set(unpacked(state.choices.get(key)))
+        if added := {Choice(SCRATCH, service.name, posixpath.normpath(path)) for path in paths} - stored:
+            yield Put(packed(key, stored | added), "earlier default kept")
+
+
+def _cache_volumes(state: ClusterState, service: Service) -> set[str]:
+    """Return the paths of the image's volumes, if it is a cache that was not asked to keep its data."""
+    container = service.view.task_template.container
+    words = " ".join((*container.command, *container.args, *container.env))
+    if databases.of_image(repository_of(container.image)) not in _CACHES or _PERSISTENCE.search(words):
+        return set()
+    paths = {one.kept_for.path for one in kept.kept_by_service(state).get(service.name, ()) if one.kept_for}
+    return paths - {posixpath.normpath(mount.target) for mount in container.mounts}
+
+
+def _log_folders(state: ClusterState, container: ContainerSpec) -> Iterator[str]:
+    """Yield the paths of the mounts that are named `log` or `logs` at both ends."""
+    for mount in container.mounts:
+        source, target = posixpath.normpath(mount.source), posixpath.normpath(mount.target)
+        is_named = _LOG_NAME.search(source) and _LOG_NAME.search(target)
+        is_own = scratch.may_hold_logs(container, mount) and not scratch.is_shared(state, mount.source)
+        if is_named and is_own and not f"{target}/".startswith("/var/log/"):
+            yield target
+
+
+def _system_paths(container: ContainerSpec) -> Iterator[str]:
+    """Yield the paths of the bind mounts from folders that counted as the system's as a whole."""
+    for mount in container.mounts:
+        if mount.type == "bind" and mount.may_be_data and storage.is_beside_system(mount.source):
+            yield mount.target

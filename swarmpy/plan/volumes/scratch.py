@@ -1,0 +1,166 @@
+"""Scratch: the written mounts for which no task waits. Every other one is data.
+
+A standard path makes a mount scratch, and so does its owner's choice. No name of an image or a volume does.
+"""
+
+import posixpath
+from collections.abc import Collection, Iterator
+from operator import attrgetter
+
+from swarmpy.model import databases, storage
+from swarmpy.model.choices import SCRATCH
+from swarmpy.model.images import repository_of
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task, VolumeUser
+from swarmpy.model.specs import ContainerSpec, Mount
+from swarmpy.plan.lookup.choices import is_chosen, values
+from swarmpy.plan.volumes.affinity import sharers
+from swarmpy.plan.volumes.mounts import (
+    ANONYMOUS_LABEL,
+    NamedVolume,
+    is_from_image,
+    requested_volume,
+    task_mounts,
+    user_of,
+)
+from swarmpy.state.cluster_state import ClusterState
+
+# ---- named volumes and bind mounts
+
+
+def applies_to(state: ClusterState, service: str, container: ContainerSpec, mount: Mount) -> bool:
+    """Return whether a named volume or a bind mount of the service with this name is scratch."""
+    target = posixpath.normpath(mount.target)
+    is_for_logs = target.startswith("/var/log/") and may_hold_logs(container, mount)
+    if not mount.may_store_data or not (is_for_logs or is_chosen(state, SCRATCH, service, target)):
+        return False
+    return not (is_shared(state, mount.source) or state.replicated_named(mount.source))
+
+
+def may_hold_logs(container: ContainerSpec, mount: Mount) -> bool:
+    """Return whether the mount can be a folder with only logs. Those of a database are part of its data."""
+    targets = (one.target for one in container.mounts)
+    if not mount.may_store_data or storage.needs_own_copies(repository_of(container.image), targets):
+        return False
+    is_once = [one.source for one in container.mounts].count(mount.source) == 1
+    is_folder = mount.type != "bind" or storage.may_be_folder(mount.source)
+    return is_once and is_folder and bool(mount.source) and "{{" not in mount.source
+
+
+def is_shared(state: ClusterState, name: str) -> bool:
+    """Return whether several services mount a local volume. Each must then see what the others write."""
+    return len({service.id for service, _ in sharers(state.services).get(name, ())}) > 1
+
+
+def sources(state: ClusterState, task: Task) -> set[str]:
+    """Return the names and paths of the task's named volumes and bind mounts that are scratch.
+
+    The task prefers the node that has them, but leaves them behind.
+    """
+    container = task.view.container
+    binds = (mount for mount in container.mounts if mount.type == "bind")
+    named = (mount for mount in task_mounts(state, task, task.node_id) if not _is_unnamed(mount))
+    scratch, others = set(), set()
+    for mount in (*binds, *named):
+        if applies_to(state, task.service_name, container, mount):
+            scratch.add(posixpath.normpath(mount.source))
+        else:
+            others.add(posixpath.normpath(mount.source))
+    return scratch - others
+
+
+def folders(state: ClusterState, service: str, container: ContainerSpec) -> list[Mount]:
+    """Return the scratch bind mounts that any node creates if it lacks them."""
+    binds = (mount for mount in container.mounts if mount.type == "bind" and "{{" not in mount.source)
+    return [
+        mount
+        for mount in binds
+        if storage.may_be_folder(mount.source) and not storage.is_beside_system(mount.source)
+        if applies_to(state, service, container, mount)
+    ]
+
+
+def last_nodes(state: ClusterState, task: Task) -> set[str]:
+    """Return the IDs of the nodes on which the task's slot last wrote to its `sources`."""
+    found = set()
+    for source in sources(state, task):
+        records = state.bind_sources_at(source) if source.startswith("/") else state.volumes_named(source)
+        found |= {item.node_id for item in records if user_of(task) in item.users}
+    return found
+
+
+# ---- anonymous volumes, and those of images
+
+
+def _is_unnamed(mount: Mount) -> bool:
+    return is_from_image(mount) or ANONYMOUS_LABEL in requested_volume(mount).labels
+
+
+def is_scratch_path(state: ClusterState, service: str, path: str) -> bool:
+    """Return whether a service's anonymous volume or its image's `VOLUME` at `path` is scratch."""
+    path = posixpath.normpath(path)
+    return storage.is_scratch_path(path) or is_chosen(state, SCRATCH, service, path)
+
+
+def is_scratch_volume(state: ClusterState, task: Task, path: str) -> bool:
+    """Return whether the task can start without its image's `VOLUME` at `path`: it is scratch, or unwritten.
+
+    The node's last report tells the latter. A known database may save long after it has taken the data, and
+    while its daemon is away. So there the report counts only if another mount is for the data.
+    """
+    if is_scratch_path(state, task.service_name, path):
+        return True
+    container = task.view.container
+    declared = (one for one in container.mounts if _may_be_data(one) and not is_from_image(one))
+    if databases.of_image(repository_of(container.image)) and all(
+        is_chosen(state, SCRATCH, task.service_name, posixpath.normpath(one.target)) for one in declared
+    ):
+        return False
+    last = task
+    if task.status.state < TaskState.STARTING:
+        earlier = (item for item in state.tasks_of(task.service_id) if item.slot_key == task.slot_key)
+        started = (item for item in earlier if item.node_id and item.status.state >= TaskState.STARTING)
+        last = max(started, key=attrgetter("created_at", "id"), default=task)
+    return path in last.status.empty_volumes
+
+
+def _may_be_data(mount: Mount) -> bool:
+    return mount.may_be_data if mount.type == "bind" else mount.may_store_data
+
+
+# ---- any volume
+
+
+def is_dispensable(state: ClusterState, task: Task, volume: NamedVolume) -> bool:
+    """Return whether the task can start without one of its volumes."""
+    if volume.image_path:
+        return is_scratch_volume(state, task, volume.image_path)
+    if ANONYMOUS_LABEL not in volume.labels:
+        return volume.name in sources(state, task)
+    mounts = (one for one in task_mounts(state, task, task.node_id) if one.source == volume.name)
+    return any(is_scratch_path(state, task.service_name, one.target) for one in mounts)
+
+
+def obstacles(state: ClusterState, name: str, paths: Collection[str]) -> Iterator[str]:
+    """Say why a service would wait for its mounts at these paths although they are called scratch."""
+    if (service := state.service_named(name)) is None:
+        return
+    template = service.view.task_template
+    for mount in (one for one in template.container.mounts if posixpath.normpath(one.target) in paths):
+        if is_shared(state, mount.source) or state.replicated_named(mount.source):
+            yield f"volume {mount.source} stays data while it is replicated, or another service mounts it"
+        elif mount.type == "bind" and any(
+            one.startswith("node.id==") for one in template.placement.constraints
+        ):
+            yield f"a constraint may still keep {name} with {mount.source}: deploy its stack again"
+
+
+def replaced_paths(state: ClusterState, old: Service, new: Service) -> list[str]:
+    """Return the paths that are called scratch, and at which an update puts another mount for data."""
+    kept = (one.kept_for for one in state.volumes_of(VolumeUser(old.name, 1)) if one.kept_for)
+    before = {purpose.path: "" for purpose in kept}
+    before |= {posixpath.normpath(one.target): one.source for one in old.view.task_template.container.mounts}
+    mounts = (one for one in new.view.task_template.container.mounts if one.may_store_data)
+    after = {posixpath.normpath(one.target): one.source for one in mounts}
+    chosen = values(state, SCRATCH, new.name)
+    return [path for path in chosen if path in before and path in after and before[path] != after[path]]
