@@ -53,10 +53,7 @@ class Terminal(OwnerScenario):
         return Behaviour(application=self)
 
     def _on_start(self, machine, container):
-        for mount in container.mounts:
-            if mount.get("Type") == "volume" and mount.get("Source"):
-                labels = mount.get("VolumeOptions", {}).get("Labels", {})
-                machine.volumes.labels.setdefault(mount["Source"], dict(labels))
+        machine.volumes.create_mounted(container)
         if container.id not in frozen_containers(machine.program_state):
             for name in container.written_volumes:
                 machine.volumes.content[name] = machine.volumes.content.get(name, b"") + b"row\n"

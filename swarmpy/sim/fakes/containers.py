@@ -85,6 +85,7 @@ BEHAVIOURS = {
         output=((0.0, "stdout", "out 1"), (0.0, "stderr", "err 1"), (0.5, "stdout", "out 2")),
     ),
     "postgis": Behaviour(volumes=("/var/lib/postgresql",)),
+    "spooler": Behaviour(volumes=("/spool",)),
     "unreachable": Behaviour(reachable=False),
     "broken": Behaviour(startable=False),
     "slow": Behaviour(listen_delay=(0.5, 4.0)),

@@ -63,6 +63,20 @@ class VolumeStorage:
     free_bytes: int = 1 << 40
     has_rsync: bool = True
 
+    def disk_of(self, source: str) -> dict[str, bytes]:
+        """Return `folders` for a path, and `content` for a volume's name."""
+        return self.folders if source.startswith("/") else self.content
+
+    def staged(self, path: str) -> bytes:
+        """Return what the staging space with this directory has."""
+        (staging,) = (one for one in self.staging if path.startswith(f"{one.path}/"))
+        return staging.data
+
+    def create_mounted(self, container: Container) -> None:
+        """Label the volumes that the Engine creates for a container."""
+        for mount in (one for one in container.mounts if one.get("Type") == "volume" and one.get("Source")):
+            self.labels.setdefault(mount["Source"], dict(mount.get("VolumeOptions", {}).get("Labels", {})))
+
 
 @dataclass(slots=True, eq=False)
 class _Staging:
@@ -185,7 +199,7 @@ class SimVolumes:
 
     async def size(self, volume: LocalVolume) -> int:
         """Return the length of the volume's content."""
-        return len(self._storage.content[volume.name])
+        return len(self._storage.disk_of(volume.name)[volume.name])
 
     async def copies_size(self, _volume: LocalVolume) -> int:
         """Return 0."""

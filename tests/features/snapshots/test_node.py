@@ -30,7 +30,7 @@ from swarmpy.model.streams.snapshots import Lock
 from swarmpy.sim.fakes.dependencies import SimDependencies
 from swarmpy.sim.fakes.snapshots.gateway import SimGateway
 from swarmpy.sim.fakes.snapshots.restic import SimBinds
-from swarmpy.sim.fakes.volumes import SimVolumes, mounted_volumes
+from swarmpy.sim.fakes.volumes import SimVolumes, VolumeStorage, mounted_volumes
 from swarmpy.sim.workloads.clients import service_spec
 from tests.node.volume_harness import NAMES, Database
 
@@ -42,7 +42,7 @@ class Node:
         self.test, self.machine, self.frozen = test, machine, False
         self.locks = CopyLocks()
 
-    binds = SimBinds()
+    binds = SimBinds(VolumeStorage())
 
     def cpu_time(self):
         return 0.0

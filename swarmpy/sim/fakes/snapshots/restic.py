@@ -5,7 +5,7 @@ import copy
 import hashlib
 import stat
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from itertools import count
 from typing import Any
@@ -14,10 +14,11 @@ from swarmpy.features.snapshots.port.live_volumes import CopyLocks, Writer
 from swarmpy.features.snapshots.port.restic import ResticError, Saved, StoredFile
 from swarmpy.features.snapshots.port.store import Control
 from swarmpy.features.snapshots.streams.store import NodeStore
+from swarmpy.model.errors import AlreadyExists
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.streams.snapshots import CopyRecord, Lock
-from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.model.streams.volumes import ImportParams, LocalVolume
 from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.fakes.snapshots.gateway import SimGateway
 from swarmpy.sim.fakes.volumes import VolumeStorage
@@ -160,11 +161,38 @@ def frozen_containers(program_state: dict[str, Any]) -> set[str]:
     return frozen
 
 
-class SimBinds:
-    """A machine on which no source of a bind mount exists."""
+async def _copy(content: bytes, target: dict[str, bytes], key: str) -> None:
+    """Copy in place. An interruption leaves half of the content."""
+    target[key] = content[: len(content) // 2]
+    await asyncio.sleep(LATENCY)
+    target[key] = content
 
-    async def find(self, _path: str, *, measure: bool) -> None:
-        """Return None."""
+
+class SimBinds:
+    """Implements `Binds` for the folders in `storage`. No volume is bound to one."""
+
+    def __init__(self, storage: VolumeStorage) -> None:
+        self._storage = storage
+
+    async def find(self, path: str, *, measure: bool) -> LocalVolume | None:
+        """See `Binds.find`."""
+        if (content := self._storage.folders.get(path)) is None:
+            return None
+        return LocalVolume(name=path, size=len(content) if measure else None, empty=not content)
+
+    def attached(self, path: str) -> AbstractAsyncContextManager[LocalVolume]:
+        """See `Binds.attached`."""
+        return nullcontext(LocalVolume(name=path, mountpoint=f"/views{path}/_data"))
+
+    async def check_target(self, target: ImportParams) -> None:
+        """See `Binds.check_target`."""
+        if self._storage.folders.get(target.name) and not target.overwrite:
+            raise AlreadyExists(f"{target.name} is not empty: use --overwrite to replace it")
+
+    async def replace(self, target: ImportParams, staged: str) -> None:
+        """See `Binds.replace`."""
+        await self.check_target(target)
+        await _copy(self._storage.staged(staged), self._storage.folders, target.name)
 
     async def remove_copies(self, _keep: Collection[str]) -> None:
         """Do nothing."""
@@ -181,7 +209,7 @@ class SimLiveVolumes:
         self._dockerd = dockerd
         self._copies = restic.directories
         self._frozen = frozen
-        self.binds = SimBinds()
+        self.binds = SimBinds(storage)
         self.locks = CopyLocks()
 
     def cpu_time(self) -> float:
@@ -190,11 +218,12 @@ class SimLiveVolumes:
 
     async def writers(self, names: Collection[str]) -> list[Writer]:
         """See `LiveVolumes.writers`."""
-        return [
-            Writer(key, item.name, "", frozenset(item.written_volumes), "", key in self._frozen)
-            for key, item in sorted(self._dockerd.containers.items())
-            if item.state == "running" and set(item.written_volumes) & set(names)
-        ]
+        found = []
+        for item in self._dockerd.all_containers:
+            written = frozenset(one.get("Source", "") for one in item.mounts if not one.get("ReadOnly"))
+            if item.state == "running" and not written.isdisjoint(names):
+                found.append(Writer(item.id, item.name, "", written, "", item.id in self._frozen))
+        return found
 
     async def fingerprint(self, _volume: LocalVolume, _quiet: float) -> str:
         """Return ""."""
@@ -208,21 +237,18 @@ class SimLiveVolumes:
         """Return the path of the copy."""
         return f"/{self._machine}/{volume.name}"
 
-    @asynccontextmanager
-    async def reserving(self, _volumes: Sequence[LocalVolume]) -> AsyncIterator[None]:
+    def reserving(self, _volumes: Sequence[LocalVolume]) -> AbstractAsyncContextManager[None]:
         """Do nothing: copies take no space."""
-        yield
+        return nullcontext()
 
     def uploading(self, volume: LocalVolume) -> AbstractAsyncContextManager[None]:
         """Do nothing, as above."""
         return self.reserving([volume])
 
     async def update_copy(self, volume: LocalVolume, _progress: Callable[[int], None] | None = None) -> None:
-        """See `LiveVolumes.update_copy`. An interrupted pass leaves half of the content."""
-        content = self._storage.content.get(volume.name, b"")
-        self._copies[self.directory(volume, copy=True)] = content[: len(content) // 2]
-        await asyncio.sleep(LATENCY)
-        self._copies[self.directory(volume, copy=True)] = content
+        """See `LiveVolumes.update_copy`."""
+        content = self._storage.disk_of(volume.name).get(volume.name, b"")
+        await _copy(content, self._copies, self.directory(volume, copy=True))
 
     async def remove_copy(self, volume: LocalVolume) -> None:
         """See `LiveVolumes.remove_copy`."""
@@ -243,15 +269,12 @@ class SimLiveVolumes:
 
     async def adopt_copy(self, volume: LocalVolume, staged: str) -> None:
         """See `LiveVolumes.adopt_copy`."""
-        (staging,) = (one for one in self._storage.staging if staged.startswith(f"{one.path}/"))
-        self._copies[self.directory(volume, copy=True)] = staging.data
+        self._copies[self.directory(volume, copy=True)] = self._storage.staged(staged)
 
     async def write_back(self, volume: LocalVolume) -> None:
-        """See `LiveVolumes.write_back`. An interruption leaves half of the content."""
+        """See `LiveVolumes.write_back`."""
         content = self._copies[self.directory(volume, copy=True)]
-        self._storage.content[volume.name] = content[: len(content) // 2]
-        await asyncio.sleep(LATENCY)
-        self._storage.content[volume.name] = content
+        await _copy(content, self._storage.disk_of(volume.name), volume.name)
 
     @asynccontextmanager
     async def freeze(
