@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from collections import Counter
 from collections.abc import Sequence
 
 from swarmpy.sim.fakes.environment import Simulation
@@ -40,7 +41,7 @@ class Nemesis:
         self.faults = [REGISTRY[name] for name in names]
         self.interval = interval
         self.fault_duration = fault_duration
-        self.injected: dict[str, int] = {}
+        self.injected = Counter[str]()
         self._undos: dict[int, Undo] = {}
         self._last_id = 0
 
@@ -61,7 +62,7 @@ class Nemesis:
         undo = fault.inject(self.sim, self.operator, rng)
         if undo is None:
             return
-        self.injected[fault.name] = self.injected.get(fault.name, 0) + 1
+        self.injected[fault.name] += 1
         self._last_id += 1
         self._undos[self._last_id] = undo
         self.sim.net.schedule(rng.uniform(*self.fault_duration), self._undo, self._last_id)

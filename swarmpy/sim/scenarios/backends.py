@@ -17,8 +17,6 @@ from swarmpy.model.labels import NAMESPACE_LABEL, ROUTES_LABEL, dependencies
 from swarmpy.model.objects import Release
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.admission.admit import CORE
-from swarmpy.plan.orchestrator.progress import compute_progress
-from swarmpy.plan.releases import history
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
 from swarmpy.state.cluster_state import ClusterState
@@ -26,7 +24,6 @@ from swarmpy.state.cluster_state import ClusterState
 STACK, HOST = "shop", "shop.test"
 GOOD, SLOW, ERRORS = "app", "app-slow", "app-500"
 SLOW_START = 30.0
-FAULTS = ("kill-leader",)
 
 
 def _stack(image: str) -> stacks.Stack:
@@ -44,9 +41,9 @@ class BackendScenario(LeaderFaultScenario):
     """Rounds of one release, whose leader dies. A good or slow one must stay, and a bad one be undone."""
 
     NAME, ROUNDS = "backends", 3
+    FAULTS = ("kill-leader",)
 
     def __init__(self, seed: int, **options: Any) -> None:
-        options["faults"] = options.get("faults") or FAULTS
         super().__init__(seed, **options)
         self._started_at: dict[str, float] = {}
 
@@ -90,21 +87,13 @@ class BackendScenario(LeaderFaultScenario):
         )
 
     def _unsettled(self) -> Iterator[str]:
-        yield from self._missing_nodes()
-        yield from (f"release {release.number} has not ended" for release in history.running(self._state))
-        for service in self._state.services:
-            if not compute_progress(self._state, service).converged:
-                yield f"service {service.name} has not converged"
+        yield from super()._unsettled()
         if self._front_status() != 200:
             yield "the site is down"
 
     async def main(self) -> None:
         """Form the cluster, deploy the stack and release each kind of version, with or without visitors."""
-        sim = self.sim
-        sim.heal()
-        await self._wait_for(self._missing_nodes)
-        await self._attempt(partial(self._deploy, image=f"{GOOD}:0"))
-        await self._wait_for(self._unsettled)
+        await self._begin(partial(self._deploy, image=f"{GOOD}:0"))
         background = [asyncio.create_task(self._run_front())]
         if self._rng.random() < 0.5:
             background.append(asyncio.create_task(self._visit()))
@@ -113,7 +102,6 @@ class BackendScenario(LeaderFaultScenario):
             await self._attempt(partial(self._deploy, image=f"{name}:1"))
             await asyncio.sleep(self._rng.uniform(0, 14))
             await self._strike()
-            sim.heal()
-            await self._wait_for(self._unsettled)
+            await self._recover()
         for task in background:
             task.cancel()

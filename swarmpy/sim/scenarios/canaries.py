@@ -1,19 +1,18 @@
 """The canaries scenario: good and bad versions of a service under load, whose leader dies during each."""
 
 import asyncio
-import json
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from swarmpy.model.commands import ControlUpdate, CreateService, UpdateService
-from swarmpy.model.labels import ROUTES_LABEL, canary
+from swarmpy.model.commands import ControlUpdate
+from swarmpy.model.labels import canary
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import CanaryDecision, Service
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.ports import ControlPlane
-from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
+from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario, apply_spec, routed_spec
 from swarmpy.state.cluster_state import ClusterState
 
 SERVICE, HOST = "web", "shop.test"
@@ -22,13 +21,6 @@ PROMOTION = [("start", 0), ("step", 20), ("step", 50), ("promote", 50)]
 """The decisions about a good version."""
 GOOD, ERRORS, CRASH = "app", "app-500", "crash"
 REQUESTS_PER_TICK, TICK = 25, 0.25
-
-
-def _spec(image: str) -> str:
-    labels = {canary.LABEL: STEPS, ROUTES_LABEL: f"{HOST},port=80,tls=off"}
-    template = {"ContainerSpec": {"Image": image}}
-    mode = {"Replicated": {"Replicas": 3}}
-    return json.dumps({"Name": SERVICE, "Labels": labels, "TaskTemplate": template, "Mode": mode})
 
 
 class CanaryScenario(LeaderFaultScenario):
@@ -72,10 +64,7 @@ class CanaryScenario(LeaderFaultScenario):
                     await proxy.request(HOST)
 
     async def _deploy(self, control: ControlPlane, state: ClusterState, image: str) -> None:
-        if (service := state.services.get(SERVICE)) is None:
-            await control.submit(CreateService(id=SERVICE, spec=_spec(image)))
-        else:
-            await control.submit(UpdateService(service=SERVICE, version=service.version, spec=_spec(image)))
+        await apply_spec(control, state, SERVICE, routed_spec(SERVICE, HOST, image, 3, {canary.LABEL: STEPS}))
 
     async def _abort(self, control: ControlPlane, _state: ClusterState) -> None:
         await control.submit(ControlUpdate(services=(SERVICE,), action="abort"))
@@ -114,17 +103,12 @@ class CanaryScenario(LeaderFaultScenario):
 
     async def main(self) -> None:
         """Form the cluster, create the service and run the rounds."""
-        sim = self.sim
-        sim.heal()
-        await self._wait_for(self._missing_nodes)
-        await self._attempt(partial(self._deploy, image=f"{GOOD}:0"))
-        await self._wait_for(self._unsettled)
+        await self._begin(partial(self._deploy, image=f"{GOOD}:0"))
         load = asyncio.create_task(self._send_requests())
         for version in range(1, self.ROUNDS + 1):
             image = f"{self._rng.choice((GOOD, GOOD, ERRORS, CRASH))}:{version}"
             await self._attempt(partial(self._deploy, image=image))
             await self._inject_fault(abort=self._rng.random() < 0.2)
-            sim.heal()
-            await self._wait_for(self._unsettled)
+            await self._recover()
             self._check_round(image)
         load.cancel()

@@ -12,7 +12,7 @@ from typing import Any
 
 from swarmpy.features.checkpoints.plan import lifecycle
 from swarmpy.features.checkpoints.plan.admission import restore_command
-from swarmpy.model.commands import CreateService, StartSnapshot, UpdateService
+from swarmpy.model.commands import StartSnapshot
 from swarmpy.model.ids import derive_id
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TaskState
@@ -23,7 +23,7 @@ from swarmpy.ports import ControlPlane
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.faults.base import take_down
-from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
+from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario, apply_spec
 from swarmpy.state.cluster_state import ClusterState
 
 SERVICE, VOLUMES = "web", ("data", "files")
@@ -88,11 +88,7 @@ class CheckpointScenario(LeaderFaultScenario):
             "TaskTemplate": {"ContainerSpec": {"Image": image, "Mounts": mounts}},
             "UpdateConfig": {"FailureAction": self._failure_action},
         }
-        text = json.dumps(spec)
-        if (service := state.services.get(SERVICE)) is None:
-            await control.submit(CreateService(id=SERVICE, spec=text))
-        else:
-            await control.submit(UpdateService(service=SERVICE, version=service.version, spec=text))
+        await apply_spec(control, state, SERVICE, json.dumps(spec))
 
     async def _restore(self, control: ControlPlane, state: ClusterState) -> None:
         await control.submit(restore_command(state, state.services[SERVICE]))
@@ -113,7 +109,7 @@ class CheckpointScenario(LeaderFaultScenario):
         await asyncio.sleep(self._rng.uniform(0, 0.6))
         if self._faults and self._rng.random() < 0.5:
             take_down(self._home, power=True)
-            self._nemesis.injected["power-cut"] = self._nemesis.injected.get("power-cut", 0) + 1
+            self._nemesis.injected["power-cut"] += 1
             await asyncio.sleep(self._rng.uniform(1.0, 15.0))
         else:
             await self._strike()
@@ -132,7 +128,7 @@ class CheckpointScenario(LeaderFaultScenario):
         if is_busy or self._phase() in ("copying", "ready", "restoring"):
             yield f"the checkpoint is {self._phase()}, and the update is {service.update}"
 
-    def _unserved(self) -> Iterator[str]:
+    def _unsettled(self) -> Iterator[str]:
         yield from self._undecided()
         if not self._serves():
             yield f"no good version serves, and the checkpoint is {self._phase()}"
@@ -148,7 +144,7 @@ class CheckpointScenario(LeaderFaultScenario):
         await self._wait_for(self._undecided)
         if name != GOOD and not is_first and self._phase() in ("kept", "trial"):
             await self._restore_by_hand(version)
-        await self._wait_for(self._unserved)
+        await self._wait_for(self._unsettled)
         assert self._home is not None
         kept = {row for data in self._home.volumes.content.values() for row in data.split(b",")}
         if lost := self._acknowledged - kept:
@@ -164,11 +160,7 @@ class CheckpointScenario(LeaderFaultScenario):
 
     async def main(self) -> None:
         """Form the cluster, create the service and run the rounds."""
-        sim = self.sim
-        sim.heal()
-        await self._wait_for(self._missing_nodes)
-        await self._attempt(partial(self._deploy, image=f"{GOOD}:0"))
-        await self._wait_for(self._unserved)
+        await self._begin(partial(self._deploy, image=f"{GOOD}:0"))
         for version in range(1, self.ROUNDS + 1):
             await asyncio.sleep(6)
             await self._round(version)

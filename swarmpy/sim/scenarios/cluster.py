@@ -460,15 +460,6 @@ class ClusterScenario:
                 sim.loop.run(self.main())
         except Violation as violation:
             sim.violation = sim.violation or violation
-        return Outcome(
-            sim.seed,
-            sim.violation,
-            sim.trace.hash,
-            sim.loop.steps,
-            sim.loop.now,
-            list(sim.trace.lines),
-            self.nemesis.injected,
-            sum(1 for op in self.workload.history if op.ok),
-            sim.trace.count,
-            {name: feature.completed for name, feature in self.features.items()},
-        )
+        outcome = Outcome.of(sim, self.nemesis.injected, sum(1 for op in self.workload.history if op.ok))
+        outcome.features = {name: feature.completed for name, feature in self.features.items()}
+        return outcome

@@ -325,17 +325,7 @@ class ConsensusScenario:
             sim.loop.run(self.main())
         except Violation as violation:
             sim.violation = sim.violation or violation
-        return Outcome(
-            sim.seed,
-            sim.violation,
-            sim.trace.hash,
-            sim.loop.steps,
-            sim.loop.now,
-            list(sim.trace.lines),
-            self.nemesis.injected,
-            sum(1 for op in self.history if op.ok),
-            sim.trace.count,
-        )
+        return Outcome.of(sim, self.nemesis.injected, sum(1 for op in self.history if op.ok))
 
 
 async def _ignore_errors(work: Coroutine[Any, Any, Any]) -> None:

@@ -6,29 +6,18 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from swarmpy.model.commands import CreateService, UpdateNode, UpdateService
-from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.commands import UpdateNode
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.route_probes import passes
-from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.fakes.containers import Container
-from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
+from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario, apply_spec, routed_spec
 from swarmpy.state.cluster_state import ClusterState
 
 SERVICE, HOST = "web", "shop.test"
 GOOD = ("app", "importing", "warming", "slow")
 BAD = ("erring", "hanging", "misconfigured", "crash", "fleeting", "deaf")
 """Images whose behaviour is in `fakes.containers`. A fleeting task answers, and dies within 5 s."""
-FAULTS = ("kill-leader",)
-"""Faults that stop no container, so that a good task must run unless its node has been marked down."""
-
-
-def _spec(image: str, replicas: int) -> str:
-    labels = {ROUTES_LABEL: f"{HOST},port=80,tls=off"}
-    template = {"ContainerSpec": {"Image": image}}
-    mode = {"Replicated": {"Replicas": replicas}}
-    return json.dumps({"Name": SERVICE, "Labels": labels, "TaskTemplate": template, "Mode": mode})
 
 
 def _is_good(image: str) -> bool:
@@ -42,9 +31,10 @@ class DeploymentScenario(LeaderFaultScenario):
     """
 
     NAME, ROUNDS = "deployments", 5
+    FAULTS = ("kill-leader",)
+    """Faults that stop no container, so that a good task must run unless its node has been marked down."""
 
     def __init__(self, seed: int, **options: Any) -> None:
-        options["faults"] = options.get("faults") or FAULTS
         super().__init__(seed, **options)
         self._has_served = False
         self._lost_node = False
@@ -73,11 +63,8 @@ class DeploymentScenario(LeaderFaultScenario):
 
     async def _deploy(self, control: ControlPlane, state: ClusterState, image: str = "") -> None:
         """Deploy `image`, or only the replica count."""
-        if (service := state.services.get(SERVICE)) is None:
-            await control.submit(CreateService(id=SERVICE, spec=_spec(image, self._replicas)))
-        else:
-            spec = _spec(image or service.view.task_template.container.image, self._replicas)
-            await control.submit(UpdateService(service=SERVICE, version=service.version, spec=spec))
+        image = image or state.services[SERVICE].view.task_template.container.image
+        await apply_spec(control, state, SERVICE, routed_spec(SERVICE, HOST, image, self._replicas))
 
     async def _set_availability(
         self, control: ControlPlane, state: ClusterState, key: str, value: str
@@ -102,26 +89,19 @@ class DeploymentScenario(LeaderFaultScenario):
 
     def _unsettled(self) -> Iterator[str]:
         yield from self._missing_nodes()
-        if (service := self._state.services.get(SERVICE)) is None:
-            yield "the service has not been created"
-        elif not compute_progress(self._state, service).converged:
-            yield f"the service has not converged: {service.update}"
-        elif not _is_good(service.view.task_template.container.image):
-            yield f"the service still has the image {service.view.task_template.container.image}"
+        yield from self._unconverged(SERVICE)
+        for image in (one.view.task_template.container.image for one in self._state.services):
+            if not _is_good(image):
+                yield f"the service still has the image {image}"
 
     async def main(self) -> None:
         """Form the cluster, create the service and run the rounds."""
-        sim = self.sim
-        sim.heal()
-        await self._wait_for(self._missing_nodes)
-        await self._attempt(partial(self._deploy, image="app:0"))
-        await self._wait_for(self._unsettled)
+        await self._begin(partial(self._deploy, image="app:0"))
         self._has_served = True
         for version in range(1, self.ROUNDS + 1):
             await self._attempt(partial(self._deploy, image=f"{self._rng.choice(GOOD + BAD)}:{version}"))
             await self._interfere(version)
-            sim.heal()
-            await self._wait_for(self._unsettled)
+            await self._recover()
             self._lost_node = False
             for node in self._state.nodes:
                 if node.view.availability == "drain":

@@ -15,7 +15,6 @@ from swarmpy.ports import ControlPlane
 from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
 from swarmpy.state.cluster_state import ClusterState
 
-FAULTS = ("kill-leader", "pause-leader", "isolate-leader", "blackout")
 FOREIGN = {"edge.example.test": frozenset[str](), "shared.example.test": frozenset({"198.51.100.1"})}
 """The listed names, and the addresses that somebody else has given them."""
 
@@ -25,11 +24,10 @@ class DnsScenario(LeaderFaultScenario):
 
     NAME = "dns"
     ROUNDS = 5
+    FAULTS = ("kill-leader", "pause-leader", "isolate-leader", "blackout")
 
     def __init__(self, seed: int, **options: Any) -> None:
         super().__init__(seed, **options)
-        if options.get("faults") is None:
-            self._faults = FAULTS
         self._issued: list[str] = []
         """Every public address that a node was given."""
         self._failing: set[str] = set()
@@ -102,11 +100,7 @@ class DnsScenario(LeaderFaultScenario):
 
     async def main(self) -> None:
         """Form the cluster, add the names and run the rounds."""
-        self.sim.heal()
-        await self._wait_for(self._missing_nodes)
-        await self._attempt(self._set_up)
-        await self._wait_for(self._unsettled)
+        await self._begin(self._set_up)
         for _ in range(self.ROUNDS):
             await asyncio.gather(self._work(), self._inject_fault())
-            self.sim.heal()
-            await self._wait_for(self._unsettled)
+            await self._recover()

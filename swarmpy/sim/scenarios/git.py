@@ -92,13 +92,8 @@ class GitScenario(LeaderFaultScenario):
 
     async def main(self) -> None:
         """Form the cluster, follow the repository and run the rounds."""
-        sim = self.sim
-        sim.heal()
-        await self._wait_for(self._missing_nodes)
         self._push("main")
-        await self._attempt(self._follow)
-        await self._wait_for(self._unsettled)
+        await self._begin(self._follow)
         for _ in range(self.ROUNDS):
             await asyncio.gather(self._work(), self._inject_fault())
-            sim.heal()
-            await self._wait_for(self._unsettled)
+            await self._recover()

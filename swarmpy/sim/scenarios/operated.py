@@ -148,17 +148,7 @@ class OperatedScenario(ABC):
                 sim.loop.run(self._observed_main())
         except Violation as violation:
             sim.violation = sim.violation or violation
-        return Outcome(
-            sim.seed,
-            sim.violation,
-            sim.trace.hash,
-            sim.loop.steps,
-            sim.loop.now,
-            list(sim.trace.lines),
-            self._nemesis.injected,
-            self._completed,
-            sim.trace.count,
-        )
+        return Outcome.of(sim, self._nemesis.injected, self._completed)
 
 
 def _leader_state(node: Node) -> ClusterState | None:

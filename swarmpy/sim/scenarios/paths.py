@@ -113,10 +113,7 @@ class PathScenario(LeaderFaultScenario):
 
     def _unsettled(self) -> Iterator[str]:
         yield from self._missing_nodes()
-        for name in ("web", "worker", "db"):
-            service = self._state.services.get(name)
-            if service is None or not compute_progress(self._state, service).converged:
-                yield f"service {name} has not converged"
+        yield from self._unconverged("web", "worker", "db")
         for node in self._state.nodes:
             config = self.sim.machines[node.hostname].kernel.proxy.config
             if node.description.broken_paths or node.description.path_verdict:
@@ -152,10 +149,6 @@ class PathScenario(LeaderFaultScenario):
 
     async def main(self) -> None:
         """Form the cluster, create the services and run the rounds."""
-        sim = self.sim
-        sim.heal()
-        await self._wait_for(self._missing_nodes)
-        await self._attempt(self._deploy)
-        await self._wait_for(self._unsettled)
+        await self._begin(self._deploy)
         for fault in self._rng.sample(BROKEN + HARMLESS, self.ROUNDS):
             await self._run_round(fault)

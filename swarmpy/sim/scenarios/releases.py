@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
@@ -15,7 +14,6 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Release
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.admission.admit import CORE
-from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.releases import history
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
@@ -85,13 +83,6 @@ class ReleaseScenario(LeaderFaultScenario):
         )
         await self._strike()
 
-    def _unsettled(self) -> Iterator[str]:
-        yield from self._missing_nodes()
-        yield from (f"release {release.number} has not ended" for release in history.running(self._state))
-        for service in self._state.services:
-            if not compute_progress(self._state, service).converged:
-                yield f"service {service.name} has not converged"
-
     def _check_round(self) -> None:
         state = self._state
         last = self._releases()[-1]
@@ -109,15 +100,10 @@ class ReleaseScenario(LeaderFaultScenario):
 
     async def main(self) -> None:
         """Form the cluster, deploy the stack and run the rounds."""
-        sim = self.sim
-        sim.heal()
-        await self._wait_for(self._missing_nodes)
-        await self._attempt(partial(self._deploy, version=0, broken=False))
-        await self._wait_for(self._unsettled)
+        await self._begin(partial(self._deploy, version=0, broken=False))
         for version in range(1, self.ROUNDS + 1):
             deploy = partial(self._deploy, version=version, broken=self._rng.random() < 0.3)
             operation = self._roll_back if self._rng.random() < 0.4 else deploy
             await asyncio.gather(self._attempt(operation), self._inject_fault())
-            sim.heal()
-            await self._wait_for(self._unsettled)
+            await self._recover()
             self._check_round()

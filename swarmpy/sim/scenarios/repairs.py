@@ -20,7 +20,6 @@ from swarmpy.model.commands import CreateNetwork, CreateService, PauseRepairs
 from swarmpy.model.network.addressing import strip_prefix
 from swarmpy.model.network.dataplane import OverlayProbe
 from swarmpy.plan import pause
-from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.paths import verdicts
 from swarmpy.plan.problem_types import HOUR
 from swarmpy.ports import ControlPlane
@@ -107,9 +106,7 @@ class RepairScenario(LeaderFaultScenario):
     def _unsettled(self) -> Iterator[str]:
         yield from self._missing_nodes()
         for name in self._applications.programs:
-            service = self._state.services.get(name)
-            if service is None or not compute_progress(self._state, service).converged:
-                yield f"service {name} has not converged"
+            yield from self._unconverged(name)
             for container in self._applications.containers(name):
                 if container.health not in ("", "healthy") or not self._applications.passes_check(container):
                     yield f"container {container.name} is not well"
@@ -181,7 +178,7 @@ class RepairScenario(LeaderFaultScenario):
             other = rng.choice([one for one in machines.values() if one is not victim] or [victim])
             target = f"{victim.name},{other.name}" if fault == "cut-pair" else victim.name
             undo = self._break_machine(fault, victim, other)
-        self._nemesis.injected[fault] = self._nemesis.injected.get(fault, 0) + 1
+        self._nemesis.injected[fault] += 1
         self.sim.trace.emit("operator", f"fault injected: kind={fault} target={target}")
         if undo is not no_undo:
             await asyncio.sleep(rng.choice((20, 60, 220)))
@@ -205,10 +202,7 @@ class RepairScenario(LeaderFaultScenario):
     async def main(self) -> None:
         """Deploy the stack, and visit it while the faults run."""
         sim = self.sim
-        sim.heal()
-        await self._wait_for(self._missing_nodes)
-        await self._attempt(self._deploy, timeout=60)
-        await self._wait_for(self._unsettled)
+        await self._begin(self._deploy, timeout=60)
         await self._attempt(self._set_pause)
         await asyncio.sleep(1)
         assert pause.is_paused(self._state) == self._is_paused, "the cluster refused the pause"

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 
 from swarmpy.manager.store import Store
-from swarmpy.model.commands import CreateService, RemoveNode, ReplicateVolume, UpdateService, UseReplica
+from swarmpy.model.commands import CreateService, ReplicateVolume, UpdateService, UseReplica
 from swarmpy.model.ids import random_id
 from swarmpy.model.labels.replication import LABEL, MIN_SIZE
-from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.volumes import replica_notes
 from swarmpy.plan.volumes.shared import node_of
 from swarmpy.ports import ControlPlane
@@ -21,7 +21,7 @@ from swarmpy.sim.fakes.replication import SimReplicas
 from swarmpy.sim.fakes.volumes import mounted_volumes
 from swarmpy.sim.faults.nemesis import Nemesis
 from swarmpy.sim.scenarios.operated import SETTLE_TIMEOUT, OperatedScenario
-from swarmpy.sim.scenarios.volumes import FAULT_DURATION, FAULT_INTERVAL, FAULTS
+from swarmpy.sim.scenarios.volumes import FAULT_DURATION, FAULT_INTERVAL, FAULTS, remove_lost_nodes
 from swarmpy.sim.workloads.databases import DatabaseOperator, Operation
 from swarmpy.sim.workloads.replica_drills import DRILLS, Stage
 from swarmpy.state.cluster_state import ClusterState
@@ -172,7 +172,7 @@ class ReplicationScenario(OperatedScenario):
     async def settle(self) -> None:
         """Undo the drains, deploy what is missing, and wait until it all runs on two current copies."""
         await self._wait_for(self._missing_nodes)
-        for operation in (_remove_lost_nodes, partial(self._set_availability, to="active")):
+        for operation in (remove_lost_nodes, partial(self._set_availability, to="active")):
             await self._attempt(operation)
         for name in self.volumes:
             if self._state.service_named(name) is None:
@@ -228,9 +228,3 @@ def _kill(machine: SimMachine, name: str) -> None:
     for container in list(machine.dockerd.containers.values()):
         if container.state == "running" and name in mounted_volumes(container):
             machine.dockerd.exit_container(container, 137)
-
-
-async def _remove_lost_nodes(control: ControlPlane, state: ClusterState) -> None:
-    for node in state.nodes:
-        if node.status.state is NodeState.DOWN:
-            await control.submit(RemoveNode(node=node.id))

@@ -9,7 +9,7 @@ from typing import Any
 
 from swarmpy.model.commands import CreateService, UpdateNode
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.plan.orchestrator.progress import compute_progress, count_stopping
+from swarmpy.plan.orchestrator.progress import count_stopping
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import SimMachine
@@ -106,27 +106,22 @@ class SlowNodeScenario(LeaderFaultScenario):
 
     def _unsettled(self) -> Iterator[str]:
         yield from self._missing_nodes()
-        for name in SERVICES:
-            service = self._state.services.get(name)
-            if service is None or not compute_progress(self._state, service).converged:
-                yield f"service {name} has not converged"
-            elif count_stopping(self._state, service):
-                yield f"replaced tasks of service {name} are still running"
+        yield from self._unconverged(*SERVICES)
+        for service in self._state.services:
+            if count_stopping(self._state, service):
+                yield f"replaced tasks of service {service.name} are still running"
 
     async def main(self) -> None:
         """Form the cluster, create the services and run the rounds."""
         sim = self.sim
-        sim.heal()
-        await self._wait_for(self._missing_nodes)
-        await self._attempt(self._deploy)
-        await self._wait_for(self._unsettled)
+        await self._begin(self._deploy)
         rounds = list(product(SICKNESSES, ("leader", "any")))
         self._rng.shuffle(rounds)
         for sickness, victim in rounds:
             leaders = [machine for machine in sim.running if machine.is_leader()]
             self._sick = self._rng.choice(leaders if leaders and victim == "leader" else sim.running)
             sim.trace.emit("operator", f"fault injected: machine={self._sick.name} kind={sickness}")
-            self._nemesis.injected[sickness] = self._nemesis.injected.get(sickness, 0) + 1
+            self._nemesis.injected[sickness] += 1
             undo = self._make_sick(self._sick, sickness)
             await self._attempt(self._write, timeout=0.1)
             await asyncio.sleep(self._rng.choice(DURATIONS))

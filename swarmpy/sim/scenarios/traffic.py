@@ -1,25 +1,20 @@
 """The traffic scenario: rolling updates under load, which only their requests show to be good or bad."""
 
 import asyncio
-import json
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from swarmpy.features.routes.plan.replacement import is_serving
-from swarmpy.model.commands import CreateService, UpdateService
-from swarmpy.model.labels import ROUTES_LABEL
-from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.ports import ControlPlane
-from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
+from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario, apply_spec, routed_spec
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.task_group import TaskGroup
 
 SERVICE, HOST = "web", "shop.test"
 GOOD, ERRORS, HANGS = "app", "app-500", "app-hangs"
 """All of them serve the first page, and so become ready. They differ on the second."""
-FAULTS = ("kill-leader",)
 CLIENT_TIMEOUT, LONG_POLL = 2.0, 25.0
 LONG_POLLERS = 5
 
@@ -31,9 +26,9 @@ class TrafficScenario(LeaderFaultScenario):
     """
 
     NAME, ROUNDS = "traffic", 4
+    FAULTS = ("kill-leader",)
 
     def __init__(self, seed: int, **options: Any) -> None:
-        options["faults"] = options.get("faults") or FAULTS
         super().__init__(seed, **options)
         self._replicas = self._rng.choice((1, 3))
         self._rate = self._rng.choice((5, 20))
@@ -74,21 +69,11 @@ class TrafficScenario(LeaderFaultScenario):
                 group.create_task(self._request(self._rng.choice(("/", "/second")), 0.01, CLIENT_TIMEOUT))
 
     async def _deploy(self, control: ControlPlane, state: ClusterState, image: str) -> None:
-        labels = {ROUTES_LABEL: f"{HOST},port=80,tls=off"}
-        template = {"ContainerSpec": {"Image": image}}
-        mode = {"Replicated": {"Replicas": self._replicas}}
-        spec = json.dumps({"Name": SERVICE, "Labels": labels, "TaskTemplate": template, "Mode": mode})
-        if (service := state.services.get(SERVICE)) is None:
-            await control.submit(CreateService(id=SERVICE, spec=spec))
-        else:
-            await control.submit(UpdateService(service=SERVICE, version=service.version, spec=spec))
+        await apply_spec(control, state, SERVICE, routed_spec(SERVICE, HOST, image, self._replicas))
 
     def _unsettled(self) -> Iterator[str]:
         yield from self._missing_nodes()
-        if (service := self._state.services.get(SERVICE)) is None:
-            yield "the service has not been created"
-        elif not compute_progress(self._state, service).converged:
-            yield f"the service has not converged: {service.update}, {service.traffic_check}"
+        yield from self._unconverged(SERVICE)
 
     async def _break_one_replica(self) -> None:
         self._replicas = 3
@@ -123,11 +108,7 @@ class TrafficScenario(LeaderFaultScenario):
 
     async def main(self) -> None:
         """Form the cluster, create the service and run the rounds."""
-        sim = self.sim
-        sim.heal()
-        await self._wait_for(self._missing_nodes)
-        await self._attempt(partial(self._deploy, image=f"{GOOD}:0"))
-        await self._wait_for(self._unsettled)
+        await self._begin(partial(self._deploy, image=f"{GOOD}:0"))
         load = asyncio.create_task(self._send_requests())
         for version in range(1, self.ROUNDS + 1):
             await asyncio.sleep(15)
@@ -136,10 +117,9 @@ class TrafficScenario(LeaderFaultScenario):
             await self._attempt(partial(self._deploy, image=f"{name}:{version}"))
             await asyncio.sleep(self._rng.uniform(0, 8))
             await self._strike()
-            sim.heal()
-            await self._wait_for(self._unsettled)
+            await self._recover()
             if self._image != (f"{name}:{version}" if name == GOOD else before):
-                sim.report_violation(
+                self.sim.report_violation(
                     "right-decision", f"{self._image} runs after the update to {name}:{version}"
                 )
         load.cancel()

@@ -94,7 +94,7 @@ class VolumeScenario(OperatedScenario):
     async def _settle(self) -> None:
         """Undo the drains, deploy everything, and wait until it all runs."""
         await self._wait_for(self._missing_nodes)
-        for operation in (_remove_lost_nodes, partial(self._operator.set_availability, to="active")):
+        for operation in (remove_lost_nodes, partial(self._operator.set_availability, to="active")):
             await self._attempt(operation)
         for application in APPLICATIONS:
             await self._attempt(partial(self._operator.deploy, application=application))
@@ -146,7 +146,8 @@ async def _take_snapshot(control: ControlPlane, state: ClusterState) -> None:
     await control.submit(StartSnapshot(snapshot=Snapshot(id=derive_id("snapshot", state.version))))
 
 
-async def _remove_lost_nodes(control: ControlPlane, state: ClusterState) -> None:
+async def remove_lost_nodes(control: ControlPlane, state: ClusterState) -> None:
+    """Remove the nodes that are down."""
     for node in state.nodes:
         if node.status.state is NodeState.DOWN:
             await control.submit(RemoveNode(node=node.id))
