@@ -344,8 +344,8 @@ def remove(now: int, state: ClusterState, command: RemoveService) -> Admitted:
     """Admit DELETE /services/{id}. The planners remove the tasks. Raises NotFound."""
     service = _require_service(state, command.service)
     removal = Delete("service", service.id, "service remove")
-    changes = [removal, *last_images.remember(state, service), *choices.after_service_removal(state, service)]
-    return changes, Result(id=service.id)
+    ended = choices.after_service_removal(state, service)
+    return [removal, *last_images.remember(state, service), *ended], Result(id=service.id)
 
 
 def normalise(raw: dict[str, Any], fallback_name: str = "") -> dict[str, Any]:

@@ -260,7 +260,7 @@ def _remove(draft: Draft, service: Service, *, run_jobs: bool) -> None:
             f"'swarmpy service rm {service.name}' removes it"
         )
         draft.add(Step("service", service.name, "leave", service.id, remaining=(message,)))
-    elif anonymous or any(map(unkept_paths, draft.state.tasks_of(service.id))):
+    elif anonymous or any(unkept_paths(draft.state, task) for task in draft.state.tasks_of(service.id)):
         message = (
             "was added later and keeps running, because its anonymous volume would be deleted: "
             f"'swarmpy service rm {service.name}' removes both"
