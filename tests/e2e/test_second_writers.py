@@ -84,7 +84,7 @@ def test_a_database_on_network_storage_waits_until_its_node_is_off(lab, tmp_path
 
     labs.partition(lab.lab, ["w1"], [], one_way=False)
     wait_until(lambda: "only cut off" in lab.swarmpy("status", check=False).stdout, 60, "the wait")
-    print(status := lab.swarmpy("status", check=False).stdout)
+    status = lab.swarmpy("status", check=False).stdout
     assert not lab.container_ids("nas_db", "m1")
     [old] = lab.container_ids("nas_db", "w1")
     assert answers(lab, old, "table orders", node="w1") == "42\n", "no node stops a task that is cut off"
@@ -93,3 +93,6 @@ def test_a_database_on_network_storage_waits_until_its_node_is_off(lab, tmp_path
     lab.swarmpy(*advice(status, "swarmpy set nas_db node-off")[1:])
     assert is_on(lab, "nas_db", "m1")
     wait_until(lambda: answers(lab, "nas_db", "table orders") == "42\n", 60, "the row")
+    labs.heal(lab.lab)
+    lab.swarmpy("stack", "rm", "nas")
+    wait_until(lambda: lab.nodes()["w1"]["Status"] == "Ready", 60, "the node's return")
