@@ -91,7 +91,7 @@ def service(
     if item.held is not None:
         result["HeldSince"] = timestamp(item.held.since)
     if item.shared_volumes:
-        result["SharedVolumes"] = sorted(item.shared_names)
+        result["SharedVolumes"] = [volume.name for volume in item.shared_volumes]
     result["Spec"] = (
         service_with_defaults(json.loads(item.spec), item.shared_names, failure_action)
         if defaults

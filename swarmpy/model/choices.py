@@ -59,6 +59,12 @@ CLOSED_PORTS = ChoiceKind(
     effect="it may start with neither a route nor a port",
     for_deployers=True,
 )
+ONE_FOLDER = ChoiceKind(
+    name="one-folder",
+    scope="service",
+    effect="its replicas may share a folder, although it looks like a database",
+    for_deployers=True,
+)
 
 
 def _source(text: str) -> str:
@@ -108,6 +114,7 @@ KINDS = {
         OTHER_WRITERS,
         NODE_OFF,
         FAILOVER,
+        ONE_FOLDER,
     )
 }
 

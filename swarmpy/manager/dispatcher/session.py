@@ -22,9 +22,9 @@ from swarmpy.plan.orchestrator import completion, image_checks
 from swarmpy.plan.orchestrator.health import is_left_to_leader, may_migrate
 from swarmpy.plan.releases.lifecycle_hooks import hooks_must_pass
 from swarmpy.plan.volumes import checkpoints, replicas, scratch
+from swarmpy.plan.volumes.affinity import exclusive_volumes
 from swarmpy.plan.volumes.hostnames import kept_hostname
 from swarmpy.plan.volumes.missing import expected_volumes
-from swarmpy.plan.volumes.shared import guarded_volumes
 from swarmpy.plan.volumes.survey import start_marks
 from swarmpy.ports import Channel
 from swarmpy.state.cluster_state import ClusterState
@@ -65,7 +65,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         joins=task.joins,
         job=bool(task.job or task.one_off),
         node_networks=tuple(node_local),
-        exclusive_volumes=tuple(sorted(guarded_volumes(state, service, task))),
+        exclusive_volumes=tuple(sorted(exclusive_volumes(state, service, task))),
         marks=start_marks(state, service, task),
         expected_volumes=expected_volumes(state, service, task),
         scratch_folders=tuple(

@@ -5,6 +5,7 @@ from typing import Literal
 import msgspec
 
 from swarmpy.model.codec import StrictStruct
+from swarmpy.model.labels.autoscale import LABEL as AUTOSCALE_LABEL
 from swarmpy.model.objects.base import Object
 from swarmpy.model.objects.networks import Vip
 from swarmpy.model.objects.tasks import Task
@@ -211,12 +212,14 @@ class AllocatedPort(Port, frozen=True, forbid_unknown_fields=True):
     """A port as allocated to a service. Unlike a port in a spec, it rejects unknown fields."""
 
 
-SharingReason = Literal["label", "writer", "replicas"]
-"""The affinity `shared`, another service that writes to the volume, or several replicas now or earlier."""
+SharingReason = Literal["label", "replicas", "writer", "mount"]
+"""The affinity `shared`; several replicas, now or earlier; another service that writes to a routed one's
+volume; or any other mount of it by another service.
+"""
 
 
 class SharedVolume(StrictStruct, frozen=True, gc=False):
-    """A volume that a service's tasks use together, on one node."""
+    """A volume that keeps all tasks that mount it on one node."""
 
     name: str
     reason: SharingReason
@@ -283,8 +286,16 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
 
     @property
     def shared_names(self) -> frozenset[str]:
-        """The names of `shared_volumes`."""
-        return frozenset(item.name for item in self.shared_volumes)
+        """The shared volumes that two of its own tasks may use at once. A single replica needs the label."""
+        spec = self.view
+        has_several = spec.is_job or spec.replicas > 1 or AUTOSCALE_LABEL in spec.labels
+        reasons = ("label", "replicas") if has_several else ("label",)
+        return frozenset(item.name for item in self.shared_volumes if item.reason in reasons)
+
+    @property
+    def jointly_written(self) -> frozenset[str]:
+        """The shared volumes whose files are known to tolerate a second writer."""
+        return frozenset(item.name for item in self.shared_volumes if item.reason != "mount")
 
     @property
     def update_order(self) -> str:

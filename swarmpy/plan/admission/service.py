@@ -95,7 +95,8 @@ def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
     if cron.is_scheduled(None, service):
         service = cron.apply_spec(now, state, None, service)
     service, warnings = autoscale.settle_count(None, service, service_view(command.spec))
-    service = shared.infer(state, None, service)
+    service = shared.infer(state, service)
+    shared.check_database(state, None, service)
     obstacles.check(state, None, service)
     replicated.check(state, None, service)
     definitions.check(state, None, service)
@@ -116,7 +117,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
     if command.rollback == "previous":
         *_, sent = _read_update(state, service, command)
         rolled_back = note_rollback(now, state, _apply_rollback(now, state, service))
-        rolled_back = shared.infer(state, service, rolled_back)
+        rolled_back = shared.infer(state, rolled_back)
         departures.check(state, service, rolled_back, sent.labels)
         definitions.check(state, service, rolled_back)
         foreign.check(state, rolled_back)
@@ -126,7 +127,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
     updated, warnings = apply_update(now, state, service, command)
     warnings += api_socket.warnings(service, updated, command.spec)
     warnings += tuple(default_labels.warnings(updated, command.spec))
-    updated = shared.infer(state, service, updated)
+    updated = shared.infer(state, updated)
     autoscale.check_not_scaling(service, updated, command)
     obstacles.check(state, service.requested, updated)
     replicated.check(state, service.requested, updated)
@@ -134,7 +135,11 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
     definitions.check(state, service, updated)
     foreign.check(state, updated)
     if not command.skip_canary:  # a stack's rollback returns to a count that was admitted before
-        single_writer.check(state, service, updated)
+        shared.check_database(state, service, updated)
+        is_from_file = not service_view(
+            command.spec
+        ).task_template.runtime  # an edit of a stored spec has one
+        single_writer.check(state, service, updated, is_from_file=is_from_file)
         namespaces.check_departure(service, updated.view)
     stored = _store_update(now, state, service, updated, skip_canary=command.skip_canary)
     stored = replace(stored, shared_volumes=updated.shared_volumes, hides_dotfiles=not gate_is_open(state))

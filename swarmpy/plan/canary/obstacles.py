@@ -35,14 +35,16 @@ def _single_writer_volumes(state: ClusterState, service: Service) -> set[str]:
     """Return the volumes that a canary must not write to beside the stable tasks.
 
     The affinity `preferred` counts as `required` here. It lets two writers overlap briefly in a start-first
-    update, but a canary would overlap them for hours.
+    update, but a canary would overlap them for hours. What several replicas have shared is left out, so that
+    the service can be scaled down.
     """
     if not service.view.task_template.container.mounts:
         return set()
     if affinity_of(state, service) == volumes.PREFERRED:
         labels = {**service.view.labels, volumes.LABEL: volumes.REQUIRED}
         service = replace(service, spec=compact_json(parse_spec(service.spec) | {"Labels": labels}))
-    return exclusive_volumes(state, service, new_task(state.at, state, service, 1, origin="canary"))
+    names = exclusive_volumes(state, service, new_task(state.at, state, service, 1, origin="canary"))
+    return names - {item.name for item in service.shared_volumes if item.reason == "replicas"}
 
 
 def check(state: ClusterState, old: Service | None, new: Service) -> None:

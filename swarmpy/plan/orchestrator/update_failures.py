@@ -161,9 +161,9 @@ def _shared_sources(state: ClusterState, service: Service) -> frozenset[str]:
     If the stack builds its image, it is enough that the routed one reads them: static files and uploads.
     """
     if service.view.routes or _is_database(service):
-        return service.shared_names
+        return service.jointly_written
     is_built = BUILT_LABEL in service.view.labels
-    return service.shared_names.union(
+    return service.jointly_written.union(
         mount.source
         for routed in routed_in_front(state, service)
         for mount in routed.view.task_template.container.mounts

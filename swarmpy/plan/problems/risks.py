@@ -15,15 +15,10 @@ from swarmpy.plan.problems.nodes import managers_of
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volume_lifecycle import image_volumes
 from swarmpy.plan.volume_lifecycle.divergence import Divergence, divergences
-from swarmpy.plan.volume_lifecycle.inference import (
-    common_volumes,
-    is_application_behind_route,
-    separate_volumes,
-    stays_at_one,
-)
-from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data, shared_by
+from swarmpy.plan.volume_lifecycle.inference import common_volumes
+from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data, shared_by, stays_at_one
 from swarmpy.plan.volumes.mounts import is_local, node_name, requested_volume
-from swarmpy.plan.volumes.shared import current_copies, followed_volumes
+from swarmpy.plan.volumes.shared import followed_volumes
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
@@ -129,17 +124,6 @@ def unnamed_volumes(facts: Facts) -> Iterator[Problem]:
                 detail = image_volumes.describe_kept(kept)
             if lost or kept:
                 yield of_service("volume-unnamed", service, "Unnamed volume", detail, image_volumes.NAME_IT)
-
-
-def unshared_volumes(facts: Facts) -> Iterator[Problem]:
-    """Yield the services on or behind a route whose replicas see one directory only by being on one node."""
-    state = facts.state
-    for service in state.services:
-        names = [name for name in separate_volumes(state, service) if len(current_copies(state, name)) == 1]
-        if names and (service.view.routes or is_application_behind_route(state, service)):
-            detail = f"a replica on another node would get an empty copy of {listed(names)}"
-            fix = f"run 'swarmpy service update --volume-affinity shared {service.name}'"
-            yield of_service("volume-unshared", service, "Volume is not shared", detail, fix)
 
 
 def diverged_volumes(facts: Facts) -> Iterator[Problem]:
@@ -250,7 +234,6 @@ RISKS: tuple[Source, ...] = (
     replicas_on_one_node,
     unsafe_affinity,
     unnamed_volumes,
-    unshared_volumes,
     diverged_volumes,
     ignored_checks,
     open_ingress,

@@ -438,20 +438,25 @@ class VolumePlacement:
         return NO_ROOM
 
     def _other_writer(self, task: Task, occupants: _Occupants, where: str) -> Wait | None:
-        """Wait for another slot that is leaving the task's single-writer volume, or runs the same program on
-        it. Different programs may share a volume.
-        """
-        service = self._state.services.get(task.service_id)
+        """Wait for a task that hands a volume over to this one, as in a rename, or that is its rival."""
+        state = self._state
+        service = state.services.get(task.service_id)
         for other in occupants.with_volumes:
-            contested = contested_volumes(self._state, service, other, task)
-            if contested and (theirs := self._state.services.get(other.service_id)) is not None:
-                contested -= theirs.shared_names
-            if user_of(other) == user_of(task) or not contested:
+            if user_of(other) == user_of(task):
                 continue
+            contested = contested_volumes(state, service, other, task)
+            if (theirs := state.services.get(other.service_id)) is not None:
+                contested -= theirs.shared_names
+            else:
+                names = task_volumes(state, task, other.node_id)
+                contested = {
+                    name for name in names if all(shared.writes_to(state, one, name) for one in (task, other))
+                }
             is_stopping = other.desired > TaskState.RUNNING and not other.kept
-            if is_stopping and not self._goes_on_writing(other, task):
+            is_foreign = other.service_id != task.service_id
+            if is_stopping and any(not (is_foreign and self._has_used(task, name)) for name in contested):
                 return Wait(f"{where}, where {user_of(other).name} is still stopping")
-            if other.service_id != task.service_id and sharing.is_same_program(task, other):
+            if contested and is_foreign and sharing.are_rivals(state, task, other):
                 return Wait(
                     f"{where}, where service {other.service_name} runs the same program on it",
                     f"run 'swarmpy service rm {other.service_name}', or set --volume-affinity shared on "
@@ -459,14 +464,11 @@ class VolumePlacement:
                 )
         return None
 
-    def _goes_on_writing(self, old: Task, task: Task) -> bool:
-        """Return whether `old` is another service's, and its successor will write beside `task` anyway."""
-        service = self._state.services.get(task.service_id)
-        slot = (item for item in self._state.tasks_of(old.service_id) if item.slot_key == old.slot_key)
-        return old.service_id != task.service_id and any(
-            item.desired <= TaskState.RUNNING and contested_volumes(self._state, service, item, task)
-            for item in slot
-        )
+    def _has_used(self, task: Task, name: str) -> bool:
+        """Return whether the task's service has run with the volume, and so does not take it over."""
+        own = self._state.tasks_of(task.service_id)
+        earlier = (item for item in own if item.ran_for or item.status.state is TaskState.RUNNING)
+        return any(shared.writes_to(self._state, item, name) for item in earlier)
 
     # ---- tasks that have no data yet
 

@@ -10,10 +10,10 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.volumes import NONE, REQUIRED
 from swarmpy.model.objects import Service, Volume, VolumeUser
 from swarmpy.plan.orchestrator.slots import new_task
-from swarmpy.plan.volume_lifecycle.inference import can_meet, stays_at_one
 from swarmpy.plan.volumes import data
-from swarmpy.plan.volumes.affinity import affinity_of, shared_by, spreads_on_purpose
+from swarmpy.plan.volumes.affinity import affinity_of, shared_by, spreads_on_purpose, stays_at_one
 from swarmpy.plan.volumes.mounts import is_local, mounts_volume
+from swarmpy.plan.volumes.shared import can_meet
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -83,4 +83,4 @@ def _expect_one_copy(state: ClusterState, name: str, one_id: str, other_id: str)
     other = state.services[other_id]
     stack = one.view.labels.get(NAMESPACE_LABEL)
     in_one_stack = stack is not None and stack == other.view.labels.get(NAMESPACE_LABEL)
-    return name in shared_by(state.services) or (in_one_stack and can_meet(state, one, other))
+    return (in_one_stack or name in shared_by(state.services)) and can_meet(state, one, other)

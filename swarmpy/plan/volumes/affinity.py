@@ -1,7 +1,7 @@
 """Volume affinity: how strongly a slot is tied to its data, and which volumes only one task may write to.
 
 A volume is single-writer if it is node-local, mounted read-write, belongs to one replica, and is not among
-that service's shared volumes. It stays so for that replica when the service is scaled up.
+that service's `shared_names`. Other services may mount it too.
 """
 
 from collections.abc import Mapping
@@ -23,6 +23,7 @@ from swarmpy.model.labels.volumes import (
 )
 from swarmpy.model.objects import Service, Task, VolumeUser
 from swarmpy.model.specs import service_view
+from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.volumes.mounts import (
     NamedVolume,
     is_local,
@@ -71,6 +72,12 @@ def has_one_replica(service: Service) -> bool:
     if spec.mode.api_name == "replicated-job":
         return spec.mode.job_counts[1] <= 1
     return spec.mode.api_name == "replicated" and spec.replicas <= 1
+
+
+def stays_at_one(service: Service) -> bool:
+    """Return whether the service has at most one replica, and no autoscaling that could add one."""
+    policy = policy_of(service.view)
+    return has_one_replica(service) and (policy is None or policy.max == 1)
 
 
 def spreads_on_purpose(service: Service) -> bool:
@@ -152,7 +159,7 @@ def shared_by(services: Table[Service]) -> Mapping[str, list[Service]]:
 
 
 def possible_sharers(services: Table[Service]) -> list[Service]:
-    """Return the services that share a volume, ask to, or mount one that another service mounts."""
+    """Return the services that share a volume, ask to, or write to one that other tasks may mount."""
     return _possible_sharers(_Key(services.history[-1], services))
 
 
@@ -195,7 +202,12 @@ def _shared_by(key: _Key) -> Mapping[str, list[Service]]:
 
 @lru_cache(maxsize=2)
 def _possible_sharers(key: _Key) -> list[Service]:
-    common = {service.id for mounts in _sharers(key).values() if len(mounts) > 1 for service, _ in mounts}
+    common = {
+        service.id
+        for mounts in _sharers(key).values()
+        for service, volume in mounts
+        if volume.writable and (len(mounts) > 1 or service.held or not stays_at_one(service))
+    }
     return [
         service
         for service in key.services

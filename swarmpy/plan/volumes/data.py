@@ -205,15 +205,10 @@ def guarded(state: ClusterState, service: Service | None, task: Task) -> list[St
     return [item for item in own if item.source and not item.is_local_volume]
 
 
-def overlaps_on_request(service: Service, task: Task) -> bool:
-    """Return whether `start-first` lets two tasks use what is `guarded`. No known database survives that."""
-    return "start-first" in (service.update_order, service.rollback_order) and not is_database(task)
-
-
 def contested(state: ClusterState, service: Service, old: Task, new: Task) -> set[str]:
     """Return the sources that `old` writes to, and that `new` must have to itself."""
     sources = contested_volumes(state, service, old, new)
-    if new.view.container.mounts and not overlaps_on_request(service, new):
+    if new.view.container.mounts:
         written = {item.source for item in classify(state, old) if item.is_written}
         sources |= written.intersection(item.source for item in guarded(state, service, new))
     return sources

@@ -4,11 +4,17 @@ A volume is shared while any service has it in `Service.shared_volumes`, which
 plan/volume_lifecycle/inference.py maintains. The other services that mount it follow it to its node.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
+from swarmpy.model import storage
+from swarmpy.model.choices import ONE_FOLDER
+from swarmpy.model.images import repository_of
+from swarmpy.model.labels.compose import is_from_compose
 from swarmpy.model.labels.volumes import LABEL, NONE, PREFERRED
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
+from swarmpy.plan import constraints
+from swarmpy.plan.lookup.choices import is_chosen
 from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes, shared_by, sharers, stays_local
 from swarmpy.plan.volumes.mounts import is_local, task_volumes, user_of
 from swarmpy.state.cluster_state import ClusterState
@@ -21,15 +27,43 @@ def follows(state: ClusterState, service: Service | None) -> bool:
     return affinity_of(state, service) != NONE and service.view.labels.get(LABEL) != PREFERRED
 
 
+def can_meet(state: ClusterState, service: Service, other: Service) -> bool:
+    """Return whether a node meets the constraints of both. Otherwise they ask for separate volumes."""
+    placements = (one.view.task_template.placement for one in (service, other))
+    expressions = tuple(text for one in placements for text in one.constraints)
+    return any(constraints.node_matches(expressions, node) for node in state.nodes)
+
+
+def _stays_apart(state: ClusterState, service: Service | None, sharing: Sequence[Service]) -> bool:
+    """Return whether a Compose file's service has no node in common with any that is `sharing` a volume."""
+    if service is None or not sharing or not is_from_compose(service.view.labels):
+        return False
+    return not any(other.id == service.id or can_meet(state, service, other) for other in sharing)
+
+
+def is_database(state: ClusterState, service: Service) -> bool:
+    """Return whether the service looks like a database whose replicas would all use one data directory."""
+    container = service.view.task_template.container
+    if service.view.is_job or any("{{" in one.source for one in container.mounts):
+        return False
+    is_known = storage.needs_own_copies(
+        repository_of(container.image), (one.target for one in container.mounts)
+    )
+    return is_known and not is_chosen(state, ONE_FOLDER, service.name)
+
+
 def followed_volumes(state: ClusterState, service: Service | None, task: Task) -> list[str]:
     """Return the sorted names of the shared volumes whose node the task must run on."""
     shared = shared_by(state.services)
     if service is None or not (shared or service.shared_volumes) or not follows(state, service):
         return []
+    own = {item.name for item in service.shared_volumes}
     return sorted(
         name
         for name, volume in task_volumes(state, task, "", service).items()
-        if (name in shared or name in service.shared_names) and stays_local(state, volume)
+        if (name in shared or name in own)
+        and stays_local(state, volume)
+        and (name in own or not _stays_apart(state, service, shared[name]))
     )
 
 
@@ -38,23 +72,17 @@ def may_overlap(state: ClusterState, service: Service | None, task: Task) -> boo
     return service is not None and bool(service.shared_names) and not exclusive_volumes(state, service, task)
 
 
-def guarded_volumes(state: ClusterState, service: Service | None, task: Task) -> set[str]:
-    """Return the single-writer volumes for which the task's agent awaits every stopping writer. It cannot
-    tell those of a service that shares the volume, so such a volume is left to the planners.
+def current_copies(state: ClusterState, name: str, sharing: Sequence[Service] = ()) -> list[Volume]:
+    """Return the copies that hold the volume's data. If there are several, the data is split. `sharing` is
+    for services that do not share it yet.
     """
-    return {
-        name
-        for name in exclusive_volumes(state, service, task)
-        if not any(
-            volume.writable and name in other.shared_names
-            for other, volume in sharers(state.services).get(name, ())
-        )
-    }
+    sharing = sharing or shared_by(state.services).get(name, ())
 
+    def is_apart(item: Volume) -> bool:
+        users = [state.service_named(user.service) for user in item.users]
+        return bool(users) and all(_stays_apart(state, user, sharing) for user in users)
 
-def current_copies(state: ClusterState, name: str) -> list[Volume]:
-    """Return the copies that hold the volume's data. If there are several, the data is split."""
-    copies = [item for item in state.volumes_named(name) if is_local(item)]
+    copies = [item for item in state.volumes_named(name) if is_local(item) and not is_apart(item)]
     written = [item for item in copies if item.users and not item.unwritten]
     of_slots = [item for item in written if any(user.slot for user in item.users)]
     of_followers = _narrowed(
@@ -79,12 +107,13 @@ def _narrowed(copies: list[Volume], wanted: Callable[[Volume], bool]) -> list[Vo
 
 def placed_tasks(state: ClusterState, name: str) -> list[Task]:
     """Return the live tasks that follow the shared volume and have a node, oldest first."""
-    services = {service.id: service for service in shared_by(state.services).get(name, ())}
+    sharing = shared_by(state.services).get(name, ())
+    services = {service.id: service for service in sharing}
     services |= {service.id: service for service, _ in sharers(state.services).get(name, ())}
     tasks = (
         task
         for service in services.values()
-        if follows(state, service)
+        if follows(state, service) and not _stays_apart(state, service, sharing)
         for task in state.tasks_of(service.id)
         if task.desired <= TaskState.RUNNING and TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
     )

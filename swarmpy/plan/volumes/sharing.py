@@ -2,9 +2,11 @@
 
 from collections.abc import Iterator
 
+from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.labels.compose import is_from_compose
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.volumes.affinity import owners, shared_by, sharers
-from swarmpy.plan.volumes.shared import follows
+from swarmpy.plan.volumes.shared import follows, is_database
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -35,8 +37,17 @@ def sharing_group(state: ClusterState, service: Service) -> list[Service]:
     return group
 
 
-def is_same_program(one: Task, other: Task) -> bool:
-    """Return whether two tasks run the same program on the same mounts, as after renaming a service."""
+def are_rivals(state: ClusterState, one: Task, other: Task) -> bool:
+    """Return whether two services' tasks run the same program on the same mounts, and so must not overlap.
+
+    Docker's CLI renames a service in that way. A Compose file that has both means both, unless they are
+    databases.
+    """
+    first, second = (state.services.get(task.service_id) for task in (one, other))
+    if first and second and all(is_from_compose(item.view.labels) for item in (first, second)):
+        stacks = {item.view.labels.get(NAMESPACE_LABEL) for item in (first, second)}
+        if len(stacks) == 1 and not is_database(state, first):
+            return False
 
     def identity(task: Task) -> object:
         spec = task.view.container

@@ -114,6 +114,6 @@ def for_remote_writer(state: ClusterState, service: Service | None, task: Task) 
             )
             return Wait(f"{where} may still write, if that node is only cut off", remedy, is_complete=True)
         is_due = task.desired > TaskState.READY or old.service_id != task.service_id
-        if is_due and service is not None and not data.overlaps_on_request(service, task):
+        if is_due:
             return Wait(f"{where} writes until it has stopped")
     return None

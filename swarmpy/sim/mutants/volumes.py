@@ -39,7 +39,7 @@ def _marks_ignored() -> list[Patch]:
 
 @bug("renamed-writer", "a renamed service starts beside the old one", scenario="volumes")
 def _renamed_writer() -> list[Patch]:
-    return [(sharing, "is_same_program", lambda *_: False)]
+    return [(sharing, "are_rivals", lambda *_: False)]
 
 
 @bug("last-copy-removed", "volume rm deletes the data of a removed service", scenario="volumes")

@@ -4,7 +4,7 @@ import pytest
 
 from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.plan.problems.risks import diverged_volumes, unshared_volumes
+from swarmpy.plan.problems.risks import diverged_volumes
 from tests.plan.problems.harness import facts_of
 from tests.plan.volumes.harness import MEDIA, SharingHarness, mount, other_than, web, worker
 
@@ -77,15 +77,6 @@ def test_copy_that_was_left_behind_is_reported_each_time(cluster):
         assert len(reports(cluster)) == 1
         cluster.use(home)
         assert (cluster.where("worker"), reports(cluster)) == ([home], [])
-
-
-def test_replicas_from_before_an_upgrade_that_happen_to_share_a_node_are_reported(cluster):
-    cluster.create(web(3, template={"Placement": {"Constraints": ["node.hostname==w1"]}}))
-    cluster.settle()
-    [report] = unshared_volumes(facts_of(cluster))
-    assert report.fix == "run 'swarmpy service update --volume-affinity shared web'"
-    cluster.deploy(web(3, affinity="shared"))
-    assert (list(unshared_volumes(facts_of(cluster))), cluster.where("web")) == ([], ["w1"] * 3)
 
 
 def test_source_of_a_move_is_not_reported(cluster):

@@ -91,8 +91,7 @@ def test_overlap_ends_when_the_affinity_changes_during_an_update(cluster):
 
 def test_renamed_service_waits_for_the_old_one(cluster):
     home = cluster.start_crowded(stateful())
-    [warning] = cluster.deploy(stateful("postgres", image="app:2"))
-    assert "service db runs the same program" in warning
+    cluster.deploy(stateful("postgres", image="app:2"))
     assert "swarmpy service rm db" in reason(cluster, "postgres")
     cluster.remove(cluster.state.service_named("db").id)
     assert reason(cluster, "postgres").endswith("db.1 is still stopping")

@@ -372,9 +372,9 @@ def test_a_service_that_is_created_again_waits_for_the_old_writer():
 
 
 @pytest.mark.parametrize("storage", [NFS, bind()])
-@pytest.mark.parametrize(("image", "overlaps"), [("app", True), ("postgres", False)])
-def test_start_first_overlaps_only_what_is_no_known_database(storage, image, overlaps):
-    h, _ = started(stateful(mounts=[storage], image=image, **START_FIRST))
+@pytest.mark.parametrize(("affinity", "overlaps"), [("shared", True), ("", False)])
+def test_start_first_overlaps_only_under_the_affinity_shared(storage, affinity, overlaps):
+    h, _ = started(stateful(mounts=[storage], affinity=affinity, **START_FIRST))
     h.submit(c.RestartService(service=h.service("db").id))
     assert (len(h.slots()) == 2) == overlaps
     h.settle()

@@ -9,11 +9,10 @@ from swarmpy.api import render
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.labels import dependencies
 from swarmpy.model.labels.volumes import LABEL, LEAVE_LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.plan.volumes.affinity import exclusive_volumes
-from swarmpy.plan.volumes.shared import guarded_volumes
 from swarmpy.state.changes import Put
 from tests.plan.volumes.harness import MEDIA, SharingHarness, drain, mount, other_than, web, worker
 
@@ -27,65 +26,48 @@ def on(node: str) -> dict:
     return {"Placement": {"Constraints": [f"node.hostname=={node}"]}}
 
 
-def announced(warnings) -> list[str]:
-    return [text.split()[1] for text in warnings if "gets the affinity shared for volume media" in text]
+def is_announced(warnings) -> bool:
+    return any("the replicas share volume media" in text for text in warnings)
 
 
 @pytest.mark.parametrize("in_one_release", [True, False])
 @pytest.mark.parametrize("texts", [(web(), worker()), (worker(), web())], ids=["web first", "worker first"])
 def test_web_and_worker_share_their_volume(cluster, texts, in_one_release):
     warnings = cluster.deploy_stack(*texts) if in_one_release else sum(map(cluster.deploy, texts), ())
-    assert announced(warnings) == ["web"]
     [home], [old], service = cluster.where("worker"), cluster.slots("web"), cluster.service("web")
-    assert not exclusive_volumes(cluster.state, service, old)
+    assert (warnings, exclusive_volumes(cluster.state, service, old)) == ((), {"media"})
     shown = render.service(service, defaults=True)
-    assert (shown["SharedVolumes"], shown["Spec"]["UpdateConfig"]["Order"]) == (["media"], "start-first")
-
-    assert (
-        cluster.submit(c.UpdateService(service=service.id, version=service.version, spec=web(image="2")))
-        == ()
-    )
-    assert [(task.desired, task.node_id) for task in cluster.slots("web")] == [
-        (TaskState.RUNNING, old.node_id)
-    ] * 2
-    cluster.settle()
-    assert cluster.deploy(web(3, image="2")) == ()
-    assert announced(cluster.deploy(worker(2))) == ["worker"]
+    assert (shown["SharedVolumes"], shown["Spec"]["UpdateConfig"]["Order"]) == (["media"], "stop-first")
+    with pytest.raises(FailedPrecondition, match="--volume-affinity shared"):
+        cluster.deploy(web(3))
+    assert cluster.deploy(web(3, affinity="shared")) == ()
+    assert is_announced(cluster.deploy(worker(2)))
     assert cluster.where("web") + cluster.where("worker") == [home] * 5
 
 
 def test_nobody_waits_for_a_stopping_task_on_a_shared_volume(cluster):
     """With a WebSocket open, a replaced task of `web` can take most of a minute to stop."""
-    cluster.deploy_stack(web(), worker())
+    cluster.deploy_stack(web(affinity="shared"), worker())
     [first] = cluster.slots("web")
 
     def update(name, text):
         service = cluster.service(name)
         cluster.submit(c.UpdateService(service=service.id, version=service.version, spec=text))
 
-    update("web", web(image="2"))
+    update("web", web(image="2", affinity="shared"))
     [second] = [task for task in cluster.slots("web") if task.id != first.id]
     cluster.report(second, TaskState.RUNNING)
     cluster.advance(6)
     first = cluster.state.tasks[first.id]
     assert (first.desired, first.status.state) == (TaskState.SHUTDOWN, TaskState.RUNNING)
-    update("web", web(image="3"))
+    update("web", web(image="3", affinity="shared"))
     update("worker", worker(image="worker:2"))
     assert [task.node_id for task in cluster.slots("web")] == [first.node_id] * 2
     assert {task.node_id for task in cluster.slots("worker")} == {first.node_id}
 
 
-def test_agent_does_not_hold_the_worker_back_for_a_stopping_web_task(cluster):
-    cluster.deploy(worker())
-    [task] = cluster.slots("worker")
-    assert guarded_volumes(cluster.state, cluster.service("worker"), task) == {"media"}
-    cluster.deploy(web())
-    assert guarded_volumes(cluster.state, cluster.service("worker"), task) == set()
-    assert exclusive_volumes(cluster.state, cluster.service("worker"), task) == {"media"}
-
-
 def test_new_routed_service_with_replicas_shares_its_volume_for_good(cluster):
-    assert announced(cluster.deploy(web(3))) == ["web"]
+    assert is_announced(cluster.deploy(web(3)))
     [home] = set(cluster.where("web"))
     for replicas in (1, 0, 4):
         assert cluster.deploy(web(replicas)) == ()
@@ -94,8 +76,7 @@ def test_new_routed_service_with_replicas_shares_its_volume_for_good(cluster):
 
 @pytest.mark.parametrize("texts", [(web(), worker(3)), (worker(3), web()), (worker(3), web(2))])
 def test_stack_with_replicated_workers_is_placed_together(cluster, texts):
-    warnings = cluster.deploy_stack(*texts)
-    assert not [text for text in warnings if "separate copies" in text]
+    cluster.deploy_stack(*texts)
     assert len(cluster.nodes_in_use()) == 1
 
 
@@ -128,7 +109,7 @@ def test_readers_are_gathered(cluster):
     ids=["reader", "job", "cache", "same program", "other volume"],
 )
 def test_sole_writer_stays_single_writer(cluster, other):
-    assert announced(cluster.deploy(web()) + cluster.deploy(other)) == []
+    assert not is_announced(cluster.deploy(web()) + cluster.deploy(other))
     assert cluster.service("web").update_order == "stop-first"
     with pytest.raises(FailedPrecondition, match="--volume-affinity shared"):
         cluster.deploy(web(3))
@@ -140,24 +121,6 @@ def test_sole_writer_stays_single_writer(cluster, other):
 def test_a_single_writers_gap_is_the_safe_choice_and_no_warning(cluster):
     cluster.deploy(web())
     assert not [text for text in cluster.deploy(web(image="2")) if "stops all" in text]
-
-
-def test_only_the_volume_with_another_writer_is_shared(cluster):
-    mounts = [MEDIA, mount("sqlite")]
-    cluster.deploy_stack(web(mounts=mounts), worker())
-    service = cluster.service("web")
-    assert exclusive_volumes(cluster.state, service, cluster.slots("web")[0]) == {"sqlite"}
-    assert service.update_order == "stop-first"
-    with pytest.raises(FailedPrecondition, match="volume sqlite has one writer"):
-        cluster.deploy(web(2, mounts=mounts))
-
-
-@pytest.mark.parametrize(("replicas", "shared"), [(1, set()), (2, {"media"})])
-def test_one_replica_is_single_writer_again_without_the_other_writer(cluster, replicas, shared):
-    cluster.deploy_stack(web(), worker())
-    cluster.deploy(web(replicas))
-    cluster.remove(cluster.service("worker").id)
-    assert cluster.service("web").shared_names == shared
 
 
 @pytest.mark.parametrize(
@@ -184,6 +147,12 @@ def test_replicas_without_a_route_spread_with_a_warning(cluster):
     assert cluster.deploy(worker(3, image="2")) == ()
 
 
+def test_replicas_that_are_held_on_one_node_get_no_warning(cluster):
+    assert cluster.deploy(worker(3, template=on("w2"))) == ()
+    cluster.deploy(worker(name="db", image="db", mounts=[mount("sockets")]))
+    assert cluster.deploy(worker(2, name="app", mounts=[mount("sockets"), mount("own")])) == ()
+
+
 def test_data_that_is_split_is_not_shared(cluster):
     cluster.deploy(worker(3))
     [warning] = cluster.deploy(web(2))
@@ -193,7 +162,7 @@ def test_data_that_is_split_is_not_shared(cluster):
 
 def test_constraints_without_a_common_node_mean_separate_volumes(cluster):
     cluster.deploy(worker(template=on("w1")))
-    assert announced(cluster.deploy(web(2, template=on("w2")))) == []
+    assert not is_announced(cluster.deploy(web(2, template=on("w2"))))
     assert cluster.where("web") == ["w2"] * 2
 
 
@@ -240,7 +209,8 @@ def test_all_tasks_wait_for_a_lost_node(cluster):
 
 def test_canary_runs_on_the_same_directory(cluster):
     canary = {"io.swarmpy.canary": "10%:1m"}
-    cluster.deploy_stack(web(labels=canary), worker())
+    cluster.deploy_stack(web(2, labels=canary), worker())
+    cluster.deploy(web(labels=canary))
     cluster.deploy(web(image="2", labels=canary))
     assert [task.is_canary for task in cluster.running(cluster.service("web").id)].count(True) == 1
     assert len(cluster.nodes_in_use()) == 1
@@ -303,13 +273,10 @@ def test_label_draws_other_services_in_a_cluster_whose_default_is_preferred(clus
     assert {cluster.finish_move()} == cluster.nodes_in_use()
 
 
-def test_replicas_from_before_an_upgrade_keep_their_behaviour(cluster):
-    planner, cluster.planner = cluster.planner, lambda now, state: EMPTY_PLAN
-    cluster.create(web(3))
-    cluster.planner = planner
-    cluster.settle()
-    assert cluster.deploy(web(3, image="2"))[:1] == ()
-    assert len(cluster.nodes_in_use()) == 3
+def test_replicas_with_separate_copies_keep_them_behind_a_route(cluster):
+    cluster.deploy(worker(3, name="web"))
+    cluster.deploy(web(3, image="2"))
+    assert (len(cluster.nodes_in_use()), cluster.service("web").shared_volumes) == (3, ())
 
 
 def test_worker_that_may_not_run_on_the_node_waits(cluster):
@@ -324,18 +291,26 @@ PUBLISHED = {"EndpointSpec": {"Ports": [{"TargetPort": 80, "PublishedPort": 8080
 
 
 def test_new_replicas_with_a_published_port_share_their_volume(cluster):
-    assert announced(cluster.deploy(worker(2, **PUBLISHED))) == ["worker"]
+    assert is_announced(cluster.deploy(worker(2, **PUBLISHED)))
     assert len(cluster.nodes_in_use()) == 1
 
 
 def test_published_databases_keep_their_own_copies(cluster):
-    assert announced(cluster.deploy(worker(2, image="postgres", **PUBLISHED))) == []
+    assert not is_announced(cluster.deploy(worker(2, image="postgres", **PUBLISHED)))
     assert len(cluster.nodes_in_use()) == 2
 
 
-def test_running_replicas_with_a_published_port_stay_as_they_are(cluster):
+def test_replicas_with_a_published_port_that_happen_to_have_one_copy_go_on_sharing_it(cluster):
     cluster.deploy(worker(2, template=on("w1"), **PUBLISHED))
     tasks = cluster.slots("worker")
     cluster.put(Put(replace(cluster.service("worker"), shared_volumes=())))  # as version 0.8.0 stored it
     cluster.settle()
-    assert (cluster.service("worker").shared_volumes, cluster.slots("worker")) == ((), tasks)
+    assert (cluster.service("worker").shared_names, cluster.slots("worker")) == ({"media"}, tasks)
+
+
+@pytest.mark.parametrize(("image", "shared"), [("app", {"media"}), ("postgres", set())])
+def test_replicas_behind_a_route_share_their_volume(cluster, image, shared):
+    front = web(mounts=[mount("other")], labels={dependencies.ORDER_LABEL: "worker"})
+    cluster.deploy_stack(front, worker(2, image=image))
+    assert cluster.service("worker").shared_names == shared
+    assert len(set(cluster.where("worker"))) == 2 - len(shared)

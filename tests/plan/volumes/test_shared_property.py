@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError
+from swarmpy.model.labels import compose
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import VolumeRestore
 from swarmpy.model.streams.image_volumes import ImageVolumes
@@ -37,6 +38,7 @@ class Scenario(SharingHarness):
         self.planner = reconcile.Planner().plan
         self.rng = random.Random(seed)
         self.image = 0
+        self.labels = {compose.LABEL: "true"} if seed % 2 else {}
 
     def put(self, *changes) -> None:
         super().put(*changes)
@@ -50,12 +52,13 @@ class Scenario(SharingHarness):
         self.image += self.rng.random() < 0.5
         order = {"UpdateConfig": {"Order": self.rng.choice(("", "", "start-first", "stop-first"))}}
         if name == "worker":
-            return worker(replicas, image=f"worker:{self.image}", **order)
-        return web(replicas, image=f"web:{self.image}", labels=self.rng.choice((None, None, CANARY)), **order)
+            return worker(replicas, image=f"worker:{self.image}", labels=self.labels, **order)
+        labels = self.labels | self.rng.choice(({}, {}, CANARY))
+        return web(replicas, image=f"web:{self.image}", labels=labels, **order)
 
     def begin(self) -> None:
         """Deploy in any order. Workers that have run apart before there is a route are split already."""
-        texts = [web(self.rng.randint(1, 3)), worker(self.rng.randint(1, 3))]
+        texts = [make(self.rng.randint(1, 3), labels=self.labels) for make in (web, worker)]
         how = self.rng.choice(("stack", "web first", "worker first"))
         if how == "stack":
             self.deploy_stack(*self.rng.sample(texts, 2))

@@ -300,13 +300,11 @@ class FollowsApi:
     async def inspect_build(self, request: web.Request) -> web.Response:
         """Return one build with its log."""
         state = await self._context.control().read_state()
-        stack = _find(state, request).id
+        follow = _find(state, request)
+        stack = follow.id
         for build in status.builds_of(state, stack):
             if str(build.number) == request.match_info["number"]:
-                details = {
-                    "log": status.log_of(build),
-                    "warnings": list(status.private_warnings(state, build)),
-                }
+                details = {"log": status.log_of(build), "warnings": list(status.omissions(state, follow))}
                 return render.json_response(_build(state, build) | details)
         raise HttpError(404, f"stack {stack} has no such build: see 'swarmpy stack builds {stack}'")
 

@@ -168,7 +168,6 @@ def wait_for_build(client: Client, name: str, first: int) -> None:
             _print_log(_unseen(shown, build["log"]))
             shown = build["log"]
             if build["release"] or build["state"] == "succeeded":
-                _print_warnings(build)
                 _finish(client, name, build)
                 return
             if build["state"] == "failed":
@@ -234,12 +233,6 @@ def _print_log_end(client: Client, name: str, shown: Json) -> None:
             _print_log(_unseen(shown["log"], build["log"]))
             return
         time.sleep(POLL_INTERVAL)
-
-
-def _print_warnings(build: Json) -> None:
-    for warning in build.get("warnings", ()):
-        if warning not in build["log"]:
-            warn(escape_control(f"Warning: {warning}"))
 
 
 def _unseen(shown: str, log: str) -> str:
@@ -314,7 +307,6 @@ def build_log(parsed: ParsedArgs) -> int:
         raise CommandError(f"invalid build {number!r}: use a number from 'swarmpy stack builds'")
     build = client.get(_path(parsed, f"builds/{number}"))
     _print_log(build["log"])
-    _print_warnings(build)
     if build["state"] == "failed" and build["release"]:
         releases.report_failure_logs(client, parsed.args[0], build["release"])
     echo(": ".join(filter(None, (f"Build {number}", build["state"], indented(build["reason"])))))

@@ -27,7 +27,7 @@ from swarmpy.model.specs import ContainerSpec, Mount, ServiceSpec, compact_json,
 from swarmpy.plan.access.fields import bind_grant
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.levels import gate_is_open
-from swarmpy.plan.volume_lifecycle.inference import stays_at_one
+from swarmpy.plan.volumes.affinity import stays_at_one
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_MOUNTS = 500

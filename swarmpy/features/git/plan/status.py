@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from urllib.parse import quote
 
 from swarmpy.features.git.plan import returns, waits
-from swarmpy.features.stacks.plan.deploy import renamed
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Build, Follow, Service
 from swarmpy.plan.lookup.stacks import owned
@@ -133,16 +132,6 @@ def tried_digests(state: ClusterState, build: Build) -> dict[str, str]:
 def log_of(build: Build) -> str:
     """Return the build's output."""
     return zlib.decompress(build.log).decode() if build.log else ""
-
-
-def private_warnings(view: ClusterState, build: Build) -> Iterator[str]:
-    """Yield the warnings about other stacks that a caller's `view` shows. The log has wider readers."""
-    release = view.releases.get(build.release_id)
-    if release is None:
-        return
-    for service in filter(None, map(view.service_named, release.changed)):
-        if service.created_at >= release.created_at:
-            yield from (f"service {service.name}: {text}" for text in renamed.warnings(view, service))
 
 
 def earlier_wait(build: Build, log: bytes) -> str:

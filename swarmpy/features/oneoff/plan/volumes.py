@@ -78,7 +78,7 @@ def single_writer_names(state: ClusterState, service: Service, task: Task) -> li
         mounts = sharers(state.services)
         names = {name for name in names if all(other.id == service.id for other, _ in mounts.get(name, ()))}
         names -= {name for name, volume in mounted.items() if BORROWED_LABEL in volume.labels}
-    return sorted(names - service.shared_names)
+    return sorted(names - service.jointly_written)
 
 
 def check_available(state: ClusterState, service: Service, task: Task) -> None:

@@ -1,96 +1,98 @@
 """Admission of services with shared volumes: what a command makes shared, and what it says about that."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from swarmpy.model.labels import dependencies
-from swarmpy.model.labels.volumes import SHARED
-from swarmpy.model.objects import Service, SharedVolume
+from swarmpy.model import storage
+from swarmpy.model.choices import ONE_FOLDER
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.labels.compose import is_from_compose
+from swarmpy.model.labels.volumes import AUTO, LABEL, PREFERRED, SHARED
+from swarmpy.model.objects import Service
+from swarmpy.plan import constraints
 from swarmpy.plan.volume_lifecycle import inference
-from swarmpy.plan.volumes.affinity import affinity_of, protects_data, shared_by, stays_local
+from swarmpy.plan.volumes.affinity import (
+    affinity_of,
+    owners,
+    protects_data,
+    shared_by,
+    spreads_on_purpose,
+    stays_at_one,
+    stays_local,
+)
 from swarmpy.plan.volumes.mounts import node_name
-from swarmpy.plan.volumes.shared import current_copies
+from swarmpy.plan.volumes.shared import current_copies, is_database
 from swarmpy.plan.volumes.waits import listed
-from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
 
-def infer(state: ClusterState, old: Service | None, new: Service) -> Service:
+def infer(state: ClusterState, new: Service) -> Service:
     """Return `new` with the volumes that it shares once its spec is in effect."""
-    if not _has_mounts(new):
+    if not new.view.task_template.container.mounts:
         return new
-    released = replace(new, held=None, canary=None)
-    volumes = inference.shared_volumes(state, released, _new_names(state, old, released))
-    changed = _effects(state, replace(released, shared_volumes=volumes))
-    return replace(new, shared_volumes=changed[new.id].shared_volumes)
+    return replace(new, shared_volumes=inference.shared_volumes(state, replace(new, held=None, canary=None)))
 
 
-def _has_mounts(service: Service) -> bool:
-    return bool(service.view.task_template.container.mounts)
+def check_database(state: ClusterState, old: Service | None, new: Service) -> None:
+    """Reject a second replica of a Compose file's database on one folder. Raises FailedPrecondition."""
+    if not is_from_compose(new.view.labels) or not is_database(state, new):
+        return
+    if folders := _folders_of_replicas(state, new) - (_folders_of_replicas(state, old) if old else set()):
+        raise FailedPrecondition(
+            f"service {new.name} looks like a database, and its replicas would corrupt each other's files in "
+            f"{listed(folders)}: keep one replica, or put {{{{.Task.Slot}}}} in the volume's name. If they "
+            f"can share that folder, run '{ONE_FOLDER.command(new.name)}' first"
+        )
 
 
-def _may_cause_sharing(service: Service) -> bool:
-    """Return whether the service mounts a volume, or can put another service behind a route."""
-    return _has_mounts(service) or bool(dependencies.required(service.view.labels))
-
-
-def _effects(state: ClusterState, new: Service) -> dict[str, Service]:
-    """Return `new` and the services whose shared volumes the planner changes once it is stored, by ID."""
-    new = replace(new, held=None, canary=None)
-    services = [new, *inference.outdated(state.with_changes([Put(new)]))]
-    return {service.id: service for service in services}
-
-
-def _new_names(state: ClusterState, old: Service | None, new: Service) -> set[str]:
-    """Return the volumes for which the service counts as new. Those of a single writer never do."""
-    names = inference.written_volumes(state, new)
-    if old is None or not protects_data(state, old) or not (old.view.routes or inference.stays_at_one(old)):
-        return names
-    return names - {name for name in inference.written_volumes(state, old) if state.volumes_named(name)}
+def _folders_of_replicas(state: ClusterState, service: Service) -> set[str]:
+    """Return the sources that several replicas write to, unless the spec asks for a copy on each node."""
+    if service.view.is_global or stays_at_one(service):
+        return set()
+    strength = affinity_of(state, service)
+    if strength != SHARED and (strength != AUTO or spreads_on_purpose(service)):
+        return set()
+    mounts = (one for one in service.view.task_template.container.mounts if one.source and one.may_store_data)
+    return {one.source for one in mounts if one.type != "bind" or storage.is_data_directory(one.target)}
 
 
 def sharing_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
-    """Say which volumes become shared, what stands in the way, and where replicas get separate copies."""
-    if not _may_cause_sharing(new):
+    """Say which volumes the replicas begin to share, what stands in the way, and where they get copies."""
+    if not new.view.task_template.container.mounts:
         return
-    changed = _effects(state, new)
-    planned = state.with_changes([Put(service) for service in changed.values()])
-    yield from _announcements(state, planned, changed.values())
+    known = [item.name for item in old.shared_volumes if item.reason in ("label", "replicas")] if old else []
+    for item in new.shared_volumes:
+        if item.reason == "replicas" and item.name not in known:
+            yield f"the replicas share volume {item.name}, so all tasks that mount it run on one node"
     yield from _obstacles(state, new)
-    if old is not None and inference.stays_at_one(old) and protects_data(state, old):
+    if old is not None and stays_at_one(old) and protects_data(state, old):
         return  # single_writer.py refuses that, or warns
-    known = inference.separate_volumes(state, old) if old is not None else set()
-    yield from map(_separate_copies, sorted(inference.separate_volumes(planned, new) - known))
+    for name in sorted(_separate_volumes(state, new) - (_separate_volumes(state, old) if old else set())):
+        yield (
+            f"replicas on different nodes get separate copies of volume {name}: to give them one directory "
+            "on one node, set --volume-affinity shared; to give each its own, put {{.Task.Slot}} in its name"
+        )
 
 
-def announcements(state: ClusterState, new: Service) -> dict[str, tuple[str, str]]:
-    """Return the warnings about the volumes that `new` makes shared, each with its service and volume."""
-    if not _may_cause_sharing(new):
-        return {}
-    changed = _effects(state, new).values()
-    return _announcements(state, state.with_changes([Put(service) for service in changed]), changed)
-
-
-def _announcements(
-    before: ClusterState, after: ClusterState, services: Iterable[Service]
-) -> dict[str, tuple[str, str]]:
-    found = {}
-    for service in services:
-        old = before.services.get(service.id)
-        for item in service.shared_volumes:
-            if item.reason != "label" and (old is None or item.name not in old.shared_names):
-                found[_announcement(after, service, item)] = (service.name, item.name)
-    return found
-
-
-def _announcement(state: ClusterState, service: Service, item: SharedVolume) -> str:
-    reason = inference.describe_reason(state, service, item)
-    return (
-        f"service {service.name} gets the affinity shared for volume {item.name}, because {reason}: all "
-        "tasks that mount it run on one node, and may use it at the same time; if only one may, as with a "
-        "database, keep one replica and set --volume-affinity required"
-    )
+def _separate_volumes(state: ClusterState, service: Service) -> set[str]:
+    """Return the volumes of which each node gets its own copy, although no setting asks for that."""
+    spec = service.view
+    strength = affinity_of(state, service)
+    is_default = strength == AUTO or (strength == PREFERRED and spec.routes and LABEL not in spec.labels)
+    if not is_default or spec.mode.api_name != "replicated" or stays_at_one(service):
+        return set()
+    if spreads_on_purpose(service) and not spec.routes:
+        return set()
+    mounted = inference.common_volumes(state, service).values()
+    local = [one for one in mounted if stays_local(state, one)]
+    shared = service.shared_names.union(shared_by(state.services))
+    if any(one.name in shared or owners(state, service, one) for one in local):
+        return set()  # that volume keeps the replicas together
+    expressions = spec.task_template.placement.constraints
+    if expressions and sum(constraints.node_matches(expressions, node) for node in state.nodes) <= 1:
+        return set()
+    return {one.name for one in local if one.writable}
 
 
 def _obstacles(state: ClusterState, new: Service) -> Iterator[str]:
@@ -113,17 +115,3 @@ def _obstacles(state: ClusterState, new: Service) -> Iterator[str]:
             f"only {limit} of {new.view.replicas} replicas can run, because all belong on the node of the "
             f"shared volume {listed(names)}: remove the limit of replicas per node"
         )
-
-
-def obsolete_warnings(state: ClusterState) -> set[str]:
-    """Return the warnings about separate copies of the volumes that are shared, or are about to be."""
-    planned = state.with_changes([Put(service) for service in inference.outdated(state)])
-    return set(map(_separate_copies, shared_by(planned.services)))
-
-
-def _separate_copies(name: str) -> str:
-    """Return the warning that replicas do not see each other's files in a volume."""
-    return (
-        f"replicas on different nodes get separate copies of volume {name}: to give them one directory on "
-        "one node, set --volume-affinity shared; to give each its own, put {{.Task.Slot}} in its name"
-    )

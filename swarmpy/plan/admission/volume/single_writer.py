@@ -4,26 +4,32 @@ On another node, a second replica would serve clients from an empty volume of th
 only the image declares would be new for every task, on any node.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 
 from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.labels.compose import is_from_compose
 from swarmpy.model.labels.volumes import AUTO, LABEL
 from swarmpy.model.objects import Service
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volume_lifecycle.image_volumes import kept_paths
-from swarmpy.plan.volume_lifecycle.inference import stays_at_one
 from swarmpy.plan.volumes import affinity, kept
+from swarmpy.plan.volumes.affinity import stays_at_one
 from swarmpy.plan.volumes.mounts import task_volumes, volume_mounts
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
 
-def check(state: ClusterState, old: Service, new: Service) -> None:
-    """Reject such an update under the affinity `auto`. Raises FailedPrecondition."""
-    if affinity.affinity_of(state, new) == AUTO and (risk := _risk(state, old, new)):
+def check(state: ClusterState, old: Service, new: Service, *, is_from_file: bool) -> None:
+    """Reject such an update under the affinity `auto`, unless the volume is known to be fit for sharing, or a
+    Compose file asks for that. Raises FailedPrecondition.
+    """
+    is_compose = is_from_compose(new.view.labels)
+    accepted = {name for name in new.shared_names if (is_from_file and is_compose) or _is_shared(state, name)}
+    if affinity.affinity_of(state, new) == AUTO and (risk := _risk(state, old, new, accepted)):
         count = "" if new.view.is_global else f" --replicas {new.view.replicas}"
-        label = f", and add the label {LABEL}=shared to the stack's file" if stack_of(new) else ""
+        needs_label = stack_of(new) and (is_from_file or not is_compose)
+        label = f", and add the label {LABEL}=shared to the stack's file" if needs_label else ""
         raise FailedPrecondition(
             f"service {new.name} cannot have more than one replica, because {risk}. If they can share the "
             f"files, run them on one node with 'swarmpy service update --volume-affinity shared{count} "
@@ -31,6 +37,14 @@ def check(state: ClusterState, old: Service, new: Service) -> None:
         )
     if affinity.is_automatic(state, new) and kept.applies_to(state, old) and not kept.runs_one_task(new):
         _check_image_volumes(state, old, new)
+
+
+def _is_shared(state: ClusterState, name: str) -> bool:
+    """Return whether a service's replicas have shared the volume, or its label says that they can."""
+    volumes = (
+        item for one in affinity.shared_by(state.services).get(name, ()) for item in one.shared_volumes
+    )
+    return any(item.name == name and item.reason in ("label", "replicas") for item in volumes)
 
 
 def _check_image_volumes(state: ClusterState, old: Service, new: Service) -> None:
@@ -50,18 +64,22 @@ def _check_image_volumes(state: ClusterState, old: Service, new: Service) -> Non
 
 def scaling_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
     """Warn of such an update where it is admitted: under `required`, or in a rollback."""
-    if old is not None and affinity.protects_data(state, new) and (risk := _risk(state, old, new)):
+    if (
+        old is not None
+        and affinity.protects_data(state, new)
+        and (risk := _risk(state, old, new, new.shared_names))
+    ):
         yield risk
 
 
-def _risk(state: ClusterState, old: Service, new: Service) -> str:
+def _risk(state: ClusterState, old: Service, new: Service, accepted: Set[str]) -> str:
     if not new.view.task_template.container.mounts or stays_at_one(new) or not stays_at_one(old):
         return ""
     first, second = (new_task(state.at, state, new, slot, origin="volume") for slot in (1, 2))
     shared = affinity.exclusive_volumes(state, old, first) & task_volumes(state, second, "", new).keys()
-    if not (names := [name for name in sorted(shared - new.shared_names) if state.volumes_named(name)]):
+    if not (names := [name for name in sorted(shared - accepted) if state.volumes_named(name)]):
         return ""
     return (
-        f"volume {listed(names)} has one writer: on other nodes, new replicas would get clients but an empty "
+        f"volume {listed(names)} has one writer: new replicas would write beside it, or get an empty "
         "volume. A database needs one replica, or a volume name with {{.Task.Slot}}"
     )

@@ -16,7 +16,7 @@ from swarmpy.plan.scheduler.volumes import NO_ROOM, obstacle_at_home
 from swarmpy.plan.volume_lifecycle.notes import obstacle_to_moving
 from swarmpy.plan.volumes import affinity, data, definitions
 from swarmpy.plan.volumes.copies import start_elsewhere
-from swarmpy.plan.volumes.homes import allows, find_home, is_pinned
+from swarmpy.plan.volumes.homes import find_home, is_pinned
 from swarmpy.plan.volumes.mounts import (
     NamedVolume,
     is_local,
@@ -26,7 +26,6 @@ from swarmpy.plan.volumes.mounts import (
     user_of,
     volume_mounts,
 )
-from swarmpy.plan.volumes.sharing import is_same_program
 from swarmpy.plan.volumes.waits import MAX_LISTED, for_reunion, listed, located
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
@@ -41,7 +40,6 @@ def volume_warnings(state: ClusterState, old: Service | None, new: Service) -> l
         return []
     return [
         *_anonymous(state, old, new),
-        *_twins(state, old, new),
         *_unpinned(state, old, new),
         *islice(_parted_from_data(state, new), MAX_LISTED),
         *_shared_in_update(state, old, new),
@@ -135,7 +133,8 @@ def _shared_in_update(state: ClusterState, old: Service | None, new: Service) ->
     if not _overlaps(new) or unchanged:
         return
     sample = _sample(state, new, "any" if mode_of(new).per_node else 1)
-    if exclusive := affinity.exclusive_volumes(state, new, sample):
+    guarded = (item.source for item in data.guarded(state, new, sample))
+    if exclusive := affinity.exclusive_volumes(state, new, sample).union(guarded):
         yield (
             f"the old task stops before the new one starts, despite start-first, because only one may write "
             f"to volume {listed(exclusive)}: if the application can share its files, set --volume-affinity "
@@ -172,21 +171,6 @@ def _anonymous(state: ClusterState, old: Service | None, new: Service) -> Iterat
             f"each replica gets an anonymous volume at {listed(added)}, which is kept under the name of this "
             "service and ties it to its node: for scratch space, use a tmpfs or --volume-affinity none"
         )
-
-
-def _twins(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
-    if old is not None:
-        return
-    task = _sample(state, new, 1)
-    for name in sorted(affinity.exclusive_volumes(state, new, task)):
-        for other, _ in affinity.sharers(state.services).get(name, ()):
-            placed = {item.node_id for item in state.tasks_of(other.id) if item.desired <= TaskState.RUNNING}
-            meets = mode_of(other).replicas(other) and any(allows(state, task, key) for key in placed or [""])
-            if meets and is_same_program(task, _sample(state, other, 1)):
-                yield (
-                    f"service {other.name} runs the same program on volume {name}, so only one of the two "
-                    "starts: remove one, or set --volume-affinity shared on both if they can share the files"
-                )
 
 
 def _difference(one: NamedVolume, other: NamedVolume | Volume) -> str:

@@ -540,7 +540,7 @@ def _plan_created(
     if namespaces.describe_wait(node_state, local):
         return ()
     names = local.assigned.exclusive_volumes
-    if names and any(_is_leaving(node_state, other, names) for other in node_state.containers):
+    if names and any(_is_leaving(node_state, other, local) for other in node_state.containers):
         return ()
     try:
         mounts = _mounts(node_state, local)
@@ -563,19 +563,20 @@ def _plan_unstartable(now: int, local: LocalTask, container: Container, is_stale
     return _report_error(now, local, container.error or "the container has lost a network", container)
 
 
-def _is_leaving(node_state: WorkerState, container: Container, volumes: tuple[str, ...]) -> bool:
-    """Return whether the container is to be stopped, and may still write to one of `volumes`. The leader does
-    not know of all such containers: not of orphaned tasks, nor of those from after a restored backup.
+def _is_leaving(node_state: WorkerState, container: Container, local: LocalTask) -> bool:
+    """Return whether the container is to be stopped, and may still write to a volume that `local` guards.
+
+    The leader does not know of all such containers: not of orphaned tasks, nor of those from after a restored
+    backup. For those of other services that it knows, its scheduler has decided whether a replica waits.
     """
-    if not any(name in container.written_volumes for name in volumes):
+    task = local.assigned
+    if not any(name in container.written_volumes for name in task.exclusive_volumes):
         return False
     owner = node_state.tasks.get(container.task_id)
-    if (
-        owner
-        and not owner.unassigned
-        and max(owner.assigned.desired, owner.status.state) <= TaskState.RUNNING
-    ):
-        return False
+    if owner and not owner.unassigned:
+        is_live = max(owner.assigned.desired, owner.status.state) <= TaskState.RUNNING
+        if is_live or (task.slot and owner.assigned.service_name != task.service_name):
+            return False
     may_start = container.maybe_starting or container.task_id in node_state.in_flight
     return container.alive or (in_place.as_planned(owner, container).state == "created" and may_start)
 

@@ -12,7 +12,6 @@ from swarmpy.model.kinds import REGISTRY, SERVICE, Kind
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
-from swarmpy.plan.admission.volume.shared import announcements
 from swarmpy.plan.declaration import AdmitStep
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import is_dirty
@@ -35,8 +34,6 @@ class Draft:
         """The services that were removed in order to be created again, by name."""
         self.due_steps: dict[str, str] = {}
         """Why awaited jobs run even if they are unchanged; see jobs.py."""
-        self._subjects: dict[str, tuple[str, str]] = {}
-        """By warning, the service and volume that it is about. Other services' steps may cause it."""
 
     def admit(self, kind: str, name: str, action: str, command: c.AnyCommand) -> None:
         """Add the command as a step, unless it would change nothing. Raises StackError."""
@@ -51,8 +48,6 @@ class Draft:
         if isinstance(old, Service) and isinstance(new, Service):
             old = old.requested
             new = new.requested
-        if result.warnings and isinstance(new, Service):
-            self._subjects |= announcements(before, new)
         diff = tuple(differences(old.view, new.view)) if old and new else ()
         if kind != "service" and old and new and old.id != new.id:
             diff += (Difference("Revision", old.revision, new.revision),)
@@ -71,25 +66,6 @@ class Draft:
         """Extend fields of the last step."""
         last = self.steps[-1]
         self.steps[-1] = replace(last, **{key: getattr(last, key) + more for key, more in additions.items()})
-
-    def withdraw_warnings(self, obsolete: set[str]) -> None:
-        """Remove warnings that a later step has made untrue."""
-        self.steps = [
-            replace(step, warnings=tuple(text for text in step.warnings if text not in obsolete))
-            for step in self.steps
-        ]
-
-    def assign_warnings(self) -> None:
-        """Move each warning to the last step of the service that it is about, and keep its last version."""
-        last = {step.name: index for index, step in enumerate(self.steps) if step.kind == "service"}
-        assigned: list[dict[str, str]] = [{} for _ in self.steps]
-        for index, step in enumerate(self.steps):
-            for text in step.warnings:
-                name, topic = self._subjects.get(text, (step.name, text))
-                target = last.get(name, index) if step.kind == "service" else index
-                assigned[target][f"{name} {topic}"] = text
-        pairs = zip(self.steps, assigned, strict=True)
-        self.steps = [replace(step, warnings=tuple(texts.values())) for step, texts in pairs]
 
     def find_owned(self, kind: Kind[Any], name: str) -> Any:
         """Return the stack's object with that name, if any. Raises StackError if it is not the stack's."""

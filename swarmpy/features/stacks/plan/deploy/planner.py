@@ -1,7 +1,5 @@
 """The order of a deployment's steps."""
 
-from msgspec.structs import replace
-
 from swarmpy.features.stacks.plan.deploy import (
     addresses,
     binds,
@@ -125,9 +123,7 @@ def _check_not_renamed(before: ClusterState, draft: Draft, orphan: Service) -> N
             continue
         for old in live:
             new = new_task(draft.now, draft.state, service, old.slot_key, origin="stack")
-            # The orphan's own writing must not count as a reason to share the volume.
-            kept = tuple(item for item in service.shared_volumes if item.reason != "writer")
-            if names := contested_volumes(draft.state, replace(service, shared_volumes=kept), old, new):
+            if names := contested_volumes(draft.state, service, old, new):
                 message = (
                     f"it would write to volume {min(names)} together with service {orphan.name}, which is no "
                     "longer in the file: add --prune to remove that service first"

@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec import structs
 
-from swarmpy.features.stacks.plan.deploy import databases, jobs, lifecycle, optional, renamed
+from swarmpy.features.stacks.plan.deploy import databases, jobs, lifecycle, optional
 from swarmpy.features.stacks.plan.deploy.bind_placement import Placement
 from swarmpy.features.stacks.plan.deploy.diff import differences
 from swarmpy.features.stacks.plan.deploy.draft import Draft
@@ -23,7 +23,6 @@ from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, ser
 from swarmpy.plan.access.roles import restricted
 from swarmpy.plan.admission import default_labels
 from swarmpy.plan.admission.volume import departures, single_writer
-from swarmpy.plan.admission.volume.shared import obsolete_warnings
 from swarmpy.plan.admission.volume.warnings import definition_conflicts
 from swarmpy.plan.allocator.attachments import PREDEFINED
 from swarmpy.plan.cron.notes import deployment_notes
@@ -73,8 +72,6 @@ def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
                 raise errors[0]
             pending.add(holder)  # again, if its update is held and so has kept the ports
         draft.stage += 1
-    draft.withdraw_warnings(obsolete_warnings(draft.state))
-    draft.assign_warnings()
 
 
 def _waits_to_start(draft: Draft, spec: ServiceSpec) -> bool:
@@ -188,14 +185,12 @@ def _create(draft: Draft, spec: dict[str, Any], auth: str, replaced: Service | N
     command = c.CreateService(id=draft.derive_id("service", name), spec=compact_json(spec), auth=auth)
     draft.admit("service", name, "create", command)
     if old is None or replaced is None:
-        created = draft.state.services[command.id]
-        draft.amend(warnings=tuple(renamed.warnings(draft.state, created, draft.stack.user)))
         return
     new = draft.state.services[command.id]
     try:
         departures.check(draft.state, replaced, new)
         if not mode_of(new).per_node and not new.view.is_job:
-            single_writer.check(draft.state, replaced, new)
+            single_writer.check(draft.state, replaced, new, is_from_file=True)
     except ClusterError as error:
         raise StackError("service", name, error) from None
     draft.amend(differences=tuple(differences(old.view, new.view)))
