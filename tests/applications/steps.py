@@ -8,7 +8,6 @@ from tests.applications.client import HOST, text_of
 from tests.applications.deployment import STACK, WEB, Deployment
 
 _THREE_REPLICAS = Edit("compose.yaml", "  web:\n", "    deploy:\n      replicas: 3\n")
-_SHARED = Edit("compose.yaml", "replicas: 3\n", "      labels: {io.swarmpy.volume-affinity: shared}\n")
 
 
 def good(deployment: Deployment) -> None:
@@ -52,16 +51,14 @@ def slow(deployment: Deployment) -> None:
 
 
 def scale(deployment: Deployment) -> None:
-    """A single writer is refused, and scales once its volume is declared shared."""
-    deployment.edit(_THREE_REPLICAS)
-    if _is_single_writer(deployment):
+    """A single writer is refused by hand, and scales by its file."""
+    if _stops_first(deployment):
         before = deployment.tasks()
         refusal = deployment.swarmpy("service", "scale", f"{WEB}=3", status=1)
         assert "shared" in refusal
         assert "preferred" not in refusal
-        assert "shared" in deployment.deploy(status=1)
         assert deployment.tasks() == before
-        deployment.edit(_SHARED)
+    deployment.edit(_THREE_REPLICAS)
     deployment.release_good()
     nodes = list(deployment.tasks().values())
     assert len(nodes) == 3
@@ -123,7 +120,7 @@ def _release_that_never_serves(deployment: Deployment, edit: Edit) -> str:
     deployment.assert_serves()
     if single_writer:
         assert "its data was put back too" in output
-    else:
+    elif not _stops_first(deployment):
         assert deployment.tasks() == before
         closed = {one.closed_release for one in deployment.steps[-1].exchanges}
         assert deployment.good_releases[-1] not in closed, "a connection to the good release was closed"
@@ -145,8 +142,14 @@ def _recover(deployment: Deployment, output: str) -> None:
 
 
 def _is_single_writer(deployment: Deployment) -> bool:
+    return deployment.application.single_writer and _stops_first(deployment)
+
+
+def _stops_first(deployment: Deployment) -> bool:
+    """Return whether `web` is one replica that writes to a volume, alone or beside its worker."""
+    application = deployment.application
     compose_file = (deployment.project / "compose.yaml").read_text()
-    return deployment.application.single_writer and _SHARED.text not in compose_file
+    return (application.single_writer or application.has_worker) and _THREE_REPLICAS.text not in compose_file
 
 
 STEPS: dict[str, Callable[[Deployment], None]] = {

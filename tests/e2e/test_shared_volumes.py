@@ -5,8 +5,10 @@ import json
 import pytest
 
 from tests.e2e.cluster import wait_until
-from tests.e2e.route_requests import get
+from tests.e2e.deployer import Deployer
+from tests.e2e.route_requests import get, wait_served
 from tests.e2e.stacks import BUSYBOX, deploy, nodes_of
+from tests.e2e.traffic import traffic
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(400)]
 
@@ -59,10 +61,9 @@ def diverged(cluster):
 
 
 def test_uploads_are_read_from_every_replica_through_a_drain(cluster, tmp_path):
-    output = deploy(cluster, tmp_path, stack("media"))
-    assert "service s_web gets the affinity shared for volume s_media" in output.stdout + output.stderr
+    deploy(cluster, tmp_path, stack("media"))
     [shown] = json.loads(cluster.swarmpy("service", "inspect", "s_web").stdout)
-    assert (shown["SharedVolumes"], shown["Spec"]["UpdateConfig"]["Order"]) == (["s_media"], "start-first")
+    assert (shown["SharedVolumes"], shown["Spec"]["UpdateConfig"]["Order"]) == (["s_media"], "stop-first")
     files_by_replica(cluster, 1)
     upload(cluster, "first")
 
@@ -96,3 +97,47 @@ def test_diverged_copies_are_reported_until_one_is_chosen(cluster, tmp_path):
     assert (nodes_of(cluster, "s_web"), diverged(cluster)) == ({chosen}, False)
     assert files_by_replica(cluster, 3) == [["kept"]] * 3
     cluster.swarmpy("stack", "rm", "s")
+
+
+def logging(script="", **keys):
+    """Return a service that logs its start and its slow end in the volume."""
+    end = "sleep 2; echo end $$NAME >>/data/log; exit 0"
+    script = f"trap '{end}' TERM; echo start $$NAME >>/data/log; {script or 'sleep 3600'} & wait"
+    return {"image": BUSYBOX, "command": ["sh", "-c", script], "volumes": ["data:/data"], **keys}
+
+
+def test_one_name_is_one_folder_and_a_single_replica_never_overlaps(cluster, tmp_path):
+    user = Deployer(cluster, tmp_path, "one", "host=one.test")
+    quick = {"update_config": {"monitor": "1s", "order": "start-first"}}
+
+    def release(version, twin, *flags):
+        site = logging("echo hi >/tmp/index.html; httpd -f -p 8000 -h /tmp", environment={"NAME": version})
+        services = {
+            "site": site | {"x-routes": ["one.test,port=8000,tls=off"], "deploy": quick},
+            "workers": logging(environment={"NAME": "worker"}, scale=2),
+            "backup": logging(environment={"NAME": "twin"}),
+            twin: logging(environment={"NAME": "twin"}),
+        }
+        said = user.deploy(services, {"data": None}, *flags)
+        assert len(set().union(*(nodes_of(cluster, f"one_{name}") for name in services))) == 1
+        return said
+
+    def log(*names):
+        lines = user.shell("backup", "cat /data/log").splitlines()
+        return [line for line in lines if line.split()[1] in names]
+
+    assert "separate copies" not in release("v1", "before")
+    assert log("worker") == ["start worker"] * 2
+    wait_served(cluster, "m1", host="one.test")
+    with traffic(cluster, f"{cluster.lab.node('m1').address}:80", rate=10, host="one.test") as requests:
+        release("v2", "after", "--prune")
+    requests.assert_no_failures(min_requests=20)
+    assert log("v1", "v2") == ["start v1", "end v1", "start v2"]
+    assert log("twin") == ["start twin", "start twin", "end twin", "start twin"]
+
+    assert "--volume-affinity shared" in user.run("service", "scale", "one_site=2", code=1)
+    database = logging(volumes=["rows:/var/lib/mysql"], scale=2)
+    assert "swarmpy set one_db one-folder" in user.deploy({"db": database}, {"rows": None}, code=1)
+    user.run("set", "one_db", "one-folder")
+    user.deploy({"db": database}, {"rows": None}, "--plan")
+    user.run("stack", "rm", "one")

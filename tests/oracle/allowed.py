@@ -4,7 +4,6 @@ Where it can, a row does by hand under Compose what swarmpy does by itself, so t
 swarmpy must keep the row's promise. Otherwise it recognizes the difference.
 """
 
-import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
@@ -121,13 +120,8 @@ def _is_protection_that_compose_skips(found: Difference) -> bool:
 
 
 def _is_volume_of_replicas(found: Difference) -> bool:
-    if " /state/" in found.aspect:
-        return replicas(found.keys) > 1 and found.step in (Step.VARIABLE, Step.TAG, Step.BUILD)
-    volume = re.fullmatch(r"\w+ /mnt/(data|cache)/written-by-\w+", found.aspect)
-    if volume is None or not found.is_spread:
-        return False
-    services = found.project.services.values()
-    return any(replicas(one) > 1 and f"/mnt/{volume[1]}" in str(one.get("volumes")) for one in services)
+    is_replaced = found.step in (Step.VARIABLE, Step.TAG, Step.BUILD)
+    return " /state/" in found.aspect and replicas(found.keys) > 1 and is_replaced
 
 
 def _owner(service: Json) -> str:

@@ -35,12 +35,10 @@ class Difference:
     """The services and aspects that the step has changed under Compose."""
     stopped: frozenset[str]
     """The services that do not run under Compose."""
-    is_spread: bool
-    """Whether the project has had containers on several nodes."""
 
     @classmethod
     def between(
-        cls, project: Project, step: Step, before: View, theirs: View, ours: View, *, is_spread: bool
+        cls, project: Project, step: Step, before: View, theirs: View, ours: View
     ) -> list[Difference]:
         """Compare Compose's view, which was `before` a step ago, with swarmpy's.
 
@@ -57,8 +55,7 @@ class Difference:
         if theirs.get(("", "deployment")) == "failed":
             keys.add(("", "deployment"))
         return [
-            cls(project, step, *key, theirs.get(key), ours.get(key), changed, stopped, is_spread)
-            for key in sorted(keys)
+            cls(project, step, *key, theirs.get(key), ours.get(key), changed, stopped) for key in sorted(keys)
         ]
 
     @property

@@ -171,9 +171,8 @@ class Life:
         """Return the project's differences, without those that an earlier step has listed."""
         theirs, ours = (self._view(site, project, step) for site in self.sites)
         self._views[project.seed] = theirs
-        is_spread = len({one.node for one in self.swarmpy.containers.of(project.name)}) > 1
         known = {(one.service, one.aspect) for one in self.differences if one.project is project}
-        found = Difference.between(project, step, before, theirs, ours, is_spread=is_spread)
+        found = Difference.between(project, step, before, theirs, ours)
         return [one for one in found if (one.service, one.aspect) not in known]
 
     def _view(self, site: Site, project: Project, step: Step) -> View:

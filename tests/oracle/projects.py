@@ -231,6 +231,8 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "working_dir": one_of("/tmp", "/scratch"),
 }
 """The values of the service keys that refer to no other service."""
+_SHARING_PERIOD = 8
+"""In one project of so many, all services and replicas write to one volume."""
 _OFTEN = ("command", "environment", "volumes")
 _DEFINITIONS = {
     "volumes": {
@@ -470,6 +472,9 @@ def projects(draw: st.DrawFn, seed: int) -> Project:
         service = _own_keys(draw, roles[name]) | _image(draw, name, roles[name])
         if service.get("image") == images.DATABASE:
             service |= {"volumes": ["rows:/var/lib/postgresql/data"], "deploy": {}, "scale": 1}
+        elif seed % _SHARING_PERIOD == _SHARING_PERIOD - 2:
+            others = [one for one in service.get("volumes", ()) if "/mnt/data" not in str(one)]
+            service["volumes"] = ["data:/mnt/data", *others]
         if "scale" in service:
             service.pop("deploy", None)
         _depend(draw, service, services, roles)

@@ -20,7 +20,7 @@ RUNNING = {("alpha", "running"): "0", ("beta", "running"): "1", ("beta", "image"
 
 def row(service, aspect, theirs, ours, *, project=PROJECT, step=Step.AGAIN, before=RUNNING):
     views = (RUNNING | {(service, aspect): value} for value in (theirs, ours))
-    [difference] = Difference.between(project, step, before, *views, is_spread=True)
+    [difference] = Difference.between(project, step, before, *views)
     return allowed.row_for(difference)
 
 

@@ -88,11 +88,11 @@ def _mount_obstacle(service: Service, mount: data.Storage) -> str:
         return f"volume {mount.source} is local to each node (see 'swarmpy volume move')"
     if not mount.source and not mount.is_scratch:
         return f"each task has an anonymous volume at {mount.target}"
-    if mount.is_reused and service.update_order != "start-first":
-        return (
-            f"the old and the new task would both write to volume {mount.source} (if that is safe, set "
-            "--update-order start-first)"
-        )
+    if mount.is_reused and (mount.is_only_writer or service.update_order != "start-first"):
+        flags = "--update-order start-first"
+        if mount.is_only_writer:
+            flags += " --volume-affinity shared"
+        return f"the old and the new task would both write to volume {mount.source} (if that is safe, set {flags})"
     return ""
 
 

@@ -15,7 +15,7 @@ from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.agent.tasks import model as n
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.agent.tasks import reconcile as p
-from swarmpy.plan.agent.tasks.container import create_body
+from swarmpy.plan.agent.tasks.container import TASK_LABEL, create_body
 from tests.plan.agent.task_harness import NODE, assigned, container, decide, local
 
 
@@ -508,3 +508,21 @@ def test_plan_is_independent_of_container_order() -> None:
     task = local(TaskState.RUNNING)
     twins = (container("running", pid=1), msgspec.structs.replace(container("exited"), id="d"))
     assert decide(task, *twins) == decide(task, *reversed(twins))
+
+
+@pytest.mark.parametrize(
+    ("service", "unassigned", "waits"),
+    [("web", False, True), ("worker", False, False), ("worker", True, True)],
+)
+def test_single_writer_leaves_another_services_known_task_to_the_leader(service, unassigned, waits) -> None:
+    new = local(TaskState.READY)
+    new = msgspec.structs.replace(
+        new, assigned=msgspec.structs.replace(new.assigned, exclusive_volumes=("v",))
+    )
+    stopping = msgspec.structs.replace(assigned(TaskState.SHUTDOWN), id="old", service_name=service)
+    old = msgspec.structs.replace(local(TaskState.RUNNING), assigned=stopping, unassigned=unassigned)
+    writer = n.Container(id="o", state="running", labels={TASK_LABEL: "old"}, written_volumes=("v",))
+    state = n.WorkerState(
+        NODE, "cluster", {"t": new, "old": old}, (container("created"), writer), complete=True
+    )
+    assert any(isinstance(action, n.Start) for action in p.plan(7, state)) != waits
