@@ -92,7 +92,8 @@ def _mount_obstacle(service: Service, mount: data.Storage) -> str:
         flags = "--update-order start-first"
         if mount.is_only_writer:
             flags += " --volume-affinity shared"
-        return f"the old and the new task would both write to volume {mount.source} (if that is safe, set {flags})"
+        advice = f"if that is safe, set {flags}"
+        return f"the old and the new task would both write to volume {mount.source} ({advice})"
     return ""
 
 

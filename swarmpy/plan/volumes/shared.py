@@ -117,7 +117,8 @@ def placed_tasks(state: ClusterState, name: str) -> list[Task]:
         for task in state.tasks_of(service.id)
         if task.desired <= TaskState.RUNNING and TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
     )
-    mounting = (task for task in tasks if name in task_volumes(state, task, task.node_id))
+    mounts = ((task, task_volumes(state, task, task.node_id).get(name)) for task in tasks)
+    mounting = (task for task, volume in mounts if volume and stays_local(state, volume))
     return sorted(mounting, key=lambda task: (task.created_at, task.id))
 
 

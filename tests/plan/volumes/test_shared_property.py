@@ -200,7 +200,8 @@ class Scenario(SharingHarness):
     def recover(self) -> None:
         self.repair_nodes()
         self.carry_out_move()
-        self.deploy_stack(web(3, image="web:last"), worker(2, image="worker:last"))
+        options = {"labels": self.labels, "affinity": "" if self.labels else "shared"}
+        self.deploy_stack(web(3, image="web:last", **options), worker(2, image="worker:last", **options))
         for _ in range(4):
             self.settle()
 
