@@ -18,7 +18,7 @@ from swarmpy.model.objects import Service, SharedVolume, SharingReason, Task
 from swarmpy.plan.lookup.needs import affects_routes
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.types import Plan
-from swarmpy.plan.volumes import data
+from swarmpy.plan.volumes import scratch
 from swarmpy.plan.volumes.affinity import (
     affinity_of,
     possible_sharers,
@@ -71,7 +71,10 @@ def shared_volumes(state: ClusterState, service: Service) -> tuple[SharedVolume,
     known = {item.name: item.reason for item in service.shared_volumes}
     has_several = not all(map(stays_at_one, versions))
     reasons: dict[str, SharingReason] = {}
+    own = scratch.sources(state, _sample(state, latest, 1)) if is_from_compose(latest.view.labels) else ()
     for name, volume in mounted.items():
+        if name in own:  # no task waits for it
+            continue
         if known.get(name) == "replicas" or (name in known and has_several):
             reasons[name] = "replicas"
         elif reason := _reason_to_share(state, latest, volume):
@@ -95,9 +98,7 @@ def _reason_to_share(state: ClusterState, service: Service, volume: NamedVolume)
     if any(mount.writable and _asks_for_copies(state, other) for other, mount in others):
         return None
     writers = {other.id for other, mount in others if mount.writable and not other.view.is_job}
-    is_one_folder = is_from_compose(spec.labels) and not data.has_only_logs(
-        state, _sample(state, service, 1), name
-    )
+    is_one_folder = is_from_compose(spec.labels)
     reason: SharingReason | None = None
     if stays_at_one(service):
         if spec.routes and writers:

@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
-from swarmpy.model.choices import ONE_FOLDER
+from swarmpy.model.choices import ONE_FOLDER, SCRATCH
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import compose
-from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Choices
 from swarmpy.plan.volume_lifecycle.divergence import divergences
 from swarmpy.state.changes import Put
@@ -105,6 +105,15 @@ def test_a_constraint_that_excludes_only_the_folders_node_gets_no_empty_copy(clu
     [warning] = cluster.deploy(worker(name="late", image="late", template=where(f"=={other_than(home)}")))
     assert "waits until it can run there" in warning
     assert "swarmpy volume move media" in cluster.slots("late")[0].status.err
+
+
+def test_scratch_does_not_hold_replicas_on_a_lost_node(cluster):
+    cluster.deploy_stack(worker(2))
+    [home] = cluster.nodes_in_use()
+    cluster.put(Put(Choices(id="service/worker", values={SCRATCH.name: (MEDIA["Target"],)})))
+    cluster.set_node(home, state=NodeState.DOWN)
+    cluster.settle()
+    assert len(set(cluster.where("worker")) - {home}) == 2
 
 
 def test_separate_copies_stay_until_one_is_chosen(cluster):
