@@ -23,6 +23,7 @@ from swarmpy.model.network.host_usage import HostAddress, HostPort, HostRoute, H
 from swarmpy.model.network.paths import BrokenPath, PathVerdict
 from swarmpy.model.objects import (
     DeviceAccess,
+    ForeignWriter,
     Liveness,
     NodeDescription,
     PortStatus,
@@ -44,6 +45,7 @@ NODE_REPORTED = {
     NodeDescription,
     ReplicaSupport,
     StandbyImage,
+    ForeignWriter,
     TaskStatus,
     PortStatus,
     Reuse,
