@@ -1,9 +1,7 @@
 """The stream handlers for the sources of bind mounts (model/streams/bind_sources.py)."""
 
-from collections.abc import Awaitable, Callable
-
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.streams.bind_sources import CREATE, EXAMINE, INSPECT, Reply, Request, Source
+from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Reply, Request, Source
 from swarmpy.ports.bind_sources import BindSources
 from swarmpy.streams.calls import Handler, answer
 
@@ -16,15 +14,17 @@ class BindSourceStreams:
 
     def handlers(self) -> list[Handler]:
         """Return the handlers of the calls that it serves."""
-        return [answer(INSPECT, self._inspect), answer(EXAMINE, self._examine), answer(CREATE, self._create)]
+        return [answer(INSPECT, self._inspect), answer(CREATE, self._create)]
 
     async def _inspect(self, request: Request) -> Reply:
-        return await _read_each(
-            request, lambda path: self._sources.inspect(path, details=request.paths[path])
-        )
-
-    async def _examine(self, request: Request) -> Reply:
-        return await _read_each(request, self._sources.examine)
+        found: dict[str, Source] = {}
+        problem = ""
+        for path, details in request.paths.items():
+            try:
+                found[path] = await self._sources.inspect(path, details=details)
+            except OSError as error:
+                problem = problem or f"cannot read {path}: {error.strerror}"
+        return Reply(sources=found, problem=problem)
 
     async def _create(self, request: Request) -> Reply:
         for path in request.paths:
@@ -33,14 +33,3 @@ class BindSourceStreams:
             except OSError as error:
                 raise FailedPrecondition(f"cannot create it: {error.strerror}; use another path") from None
         return Reply()
-
-
-async def _read_each(request: Request, read: Callable[[str], Awaitable[Source]]) -> Reply:
-    found: dict[str, Source] = {}
-    problem = ""
-    for path in request.paths:
-        try:
-            found[path] = await read(path)
-        except OSError as error:
-            problem = problem or f"cannot read {path}: {error.strerror}"
-    return Reply(sources=found, problem=problem)

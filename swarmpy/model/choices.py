@@ -65,6 +65,13 @@ ONE_FOLDER = ChoiceKind(
     effect="its replicas may share a folder, although it looks like a database",
     for_deployers=True,
 )
+OPTIONAL_SNAPSHOT = ChoiceKind(
+    name="optional-snapshot",
+    scope="stack",
+    effect="a release goes on if its snapshot cannot be taken",
+    for_deployers=True,
+    is_inherited=False,
+)
 
 
 def _source(text: str) -> str:
@@ -115,6 +122,7 @@ KINDS = {
         NODE_OFF,
         FAILOVER,
         ONE_FOLDER,
+        OPTIONAL_SNAPSHOT,
     )
 }
 

@@ -649,12 +649,6 @@ class ReportBindSources(Command, frozen=True, kw_only=True, tag="report-bind-sou
     sources: dict[str, dict[str, Source]]
 
 
-class ReportFolders(Command, frozen=True, kw_only=True, tag="report-folders"):
-    """Record what host folders contain. `sources` is by node ID and path, with None for a missing answer."""
-
-    sources: dict[str, dict[str, Source | None]]
-
-
 class RecordImage(Command, frozen=True, kw_only=True, tag="record-image"):
     """Record an image that the managers have stored, and make `name` refer to it. Without a name, only the
     layers of a known image are replaced.
@@ -1077,7 +1071,6 @@ VolumeCommand = (
     | ForgetVolume
     | ReportSurvey
     | ReportBindSources
-    | ReportFolders
     | MoveCommand
     | RestoreCommand
 )

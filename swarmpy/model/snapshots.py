@@ -227,7 +227,7 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
     size: int = 0
     """The length of its files in bytes. Holes and further hard links do not count."""
     method: str = ""
-    """Why it is consistent: `freeze`, `unchanged` (nothing wrote to it meanwhile) or `command`."""
+    """Why it is consistent: `freeze`, `direct`, `unchanged` (nothing wrote to it meanwhile) or `command`."""
     labels: dict[str, str] = {}
     options: dict[str, str] = {}
     users: tuple[VolumeUser, ...] = ()

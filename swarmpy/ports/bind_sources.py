@@ -11,8 +11,5 @@ class BindSources(Protocol):
     async def inspect(self, path: str, *, details: bool) -> Source:
         """Describe `path`, following symbolic links. Only `details` reads content. Raises OSError."""
 
-    async def examine(self, path: str) -> Source:
-        """Describe `path`, with the databases and source code near its top. Raises OSError."""
-
     async def create(self, path: str) -> None:
         """Create a directory and its parents, unless it exists. Raises OSError."""

@@ -8,8 +8,7 @@ from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, Protocol
 
-from msgspec.structs import replace
-
+from swarmpy.model.choices import OPTIONAL_SNAPSHOT
 from swarmpy.model.commands import AnyCommand, Result, StartSnapshot
 from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.ids import derive_id
@@ -18,6 +17,7 @@ from swarmpy.model.objects import Node, Snapshot, SnapshotScope, VolumeSnapshot
 from swarmpy.model.snapshots import is_path
 from swarmpy.model.storage import bound_path
 from swarmpy.model.streams import snapshots as ss
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases import history, local_copies
 from swarmpy.plan.volumes import saved
 from swarmpy.plan.volumes.saved import Key
@@ -58,6 +58,8 @@ class Kept:
     """A line for each volume with an error, and for each that was left out."""
     volumes: list[VolumeSnapshot] = field(default_factory=list)
     """The volumes that it has."""
+    unread: set[Key] = field(default_factory=set)
+    """The volumes that no snapshot reads."""
 
 
 def _takes_snapshots(state: ClusterState) -> bool:
@@ -65,12 +67,20 @@ def _takes_snapshots(state: ClusterState) -> bool:
 
 
 async def keep(
-    control: Control, scope: SnapshotScope, timeout: float | None = None, required: Iterable[Key] = ()
+    control: Control,
+    scope: SnapshotScope,
+    timeout: float | None = None,
+    required: Iterable[Key] = (),
+    skipped: Iterable[VolumeSnapshot] = (),
 ) -> Kept:
-    """Take a snapshot. One before a release has only its local copies on return."""
+    """Take a snapshot. One before a release has only its local copies on return, and does not try the
+    `skipped` volumes, which have their errors.
+    """
     state = await control.read_state()
     key = derive_id("snapshot", state.version, *scope.tags, *(node_id for _, node_id in scope.volumes))
-    run = Snapshot(id=key, scope=scope, requested_at=state.at, required=tuple(sorted(required)))
+    run = Snapshot(
+        id=key, scope=scope, requested_at=state.at, required=tuple(sorted(required)), volumes=tuple(skipped)
+    )
     warnings: tuple[str, ...] = ()
     try:
         async with asyncio.timeout(timeout):
@@ -87,7 +97,8 @@ async def keep(
     lines = [saved.without_snapshot(state, one, error) for one, error in errors.items()]
     volumes = [one for one in run.volumes if one.taken_at and not one.error]
     notes = way_back(state, key, ((one.name, one.node_id) for one in volumes))
-    return Kept(notes, errors, [*warnings, *lines], volumes)
+    unread = {(one.name, one.node_id) for one in run.volumes if one.left_out}
+    return Kept(notes, errors, [*warnings, *lines], volumes, unread)
 
 
 async def keep_volumes(
@@ -114,22 +125,24 @@ async def before_release(control: Control, need: Need) -> Kept:
     state = await control.read_state()
     if not _takes_snapshots(state):
         return Kept()
-    failing: dict[Key, str] = {}
-    if need.is_rollback:  # it does not wait for a copy that is likely to fail
-        entries = saved.volume_entries(state).items()
-        failing = {key: entry.error for key, entry in entries if entry.error and key in need.scope.volumes}
-    scope = replace(need.scope, volumes=tuple(key for key in need.scope.volumes if key not in failing))
-    kept = await keep(control, scope, RELEASE_WAIT, need.required)
-    kept.warnings += [saved.without_snapshot(state, key, error) for key, error in failing.items()]
+    entries = saved.volume_entries(state) if need.is_rollback else {}  # it waits for no copy that may fail
+    failing = [entry for key, entry in entries.items() if entry.error and key in need.scope.volumes]
+    kept = await keep(control, need.scope, RELEASE_WAIT, need.required, failing)
     state = await control.read_state()
-    failed = sorted(kept.errors.keys() & need.required.keys() - local_copies.after_failures(state))
+    failed = sorted(
+        kept.errors.keys() & need.required.keys() - kept.unread - local_copies.after_failures(state)
+    )
     if failed:
-        services = ", ".join(sorted(set().union(*(need.required[one] for one in failed))))
+        service = min(need.required[failed[0]])
+        cure = f"add the label {RELEASE_LABEL}=optional to service {service}"
+        if need.scope.stack and gate_is_open(state):
+            cure = f"run '{OPTIONAL_SNAPSHOT.command(need.scope.stack)}'"
         raise FailedPrecondition(
             f"{saved.without_snapshot(state, failed[0], kept.errors[failed[0]])}. The release has not begun, "
-            f"because it could not be undone. To go on without a snapshot, give service {services} the label "
-            f"{RELEASE_LABEL}=optional: under deploy.labels in a Compose file, or with --label-add"
+            f"because it could not be undone. To go on without a snapshot, {cure}"
         )
+    direct = [one.name for one in kept.volumes if one.method == ss.DIRECT]
+    kept.warnings += (f"{name} can go back only once its node has room for a second copy" for name in direct)
     return kept
 
 

@@ -10,27 +10,15 @@ from itertools import islice
 from pathlib import Path
 
 from swarmpy.adapters.linux.file_systems import file_system_type
-from swarmpy.model import databases, storage
+from swarmpy.model import storage
 from swarmpy.model.labels.volumes import PLACEHOLDER_FILES
 from swarmpy.model.limits import MAX_FILE_BYTES
-from swarmpy.model.streams.bind_sources import MAX_DATABASES, Source
+from swarmpy.model.streams.bind_sources import Source
 
 MAX_ENTRIES, MAX_ENTRY_BYTES = 500, 64 * 1024
 """How many entries of a directory are hashed, and the size up to which a file in it is read."""
 PLACEHOLDERS = PLACEHOLDER_FILES | {"lost+found"}
 """Entries that an otherwise empty directory may have."""
-MAX_EXAMINED = 20_000
-"""How many entries of a directory are searched for databases."""
-_SQLITE_BLOCK = 512
-_TOOL_FILES = storage.DEPENDENCY_FOLDERS | {".cache", ".coverage", ".git", ".idea", ".mypy_cache", ".tox"}
-"""What development tools leave in a project. Some of it is SQLite."""
-_CODE_DEPTH = 2
-_PROJECT_FILES = frozenset(
-    {"Dockerfile", "compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml", "package.json"}
-)
-_CODE_SUFFIXES = frozenset(
-    {".cs", ".ex", ".go", ".java", ".js", ".jsx", ".mjs", ".php", ".py", ".rb", ".rs", ".ts", ".tsx"}
-)
 
 
 class HostBindSources:
@@ -39,10 +27,6 @@ class HostBindSources:
     async def inspect(self, path: str, *, details: bool) -> Source:
         """Describe `path`."""
         return await asyncio.to_thread(_inspect, Path(path), details)
-
-    async def examine(self, path: str) -> Source:
-        """Describe `path`, with its databases and source code."""
-        return await asyncio.to_thread(_examine, Path(path))
 
     async def create(self, path: str) -> None:
         """Create the directory as the Engine would: owned by root, with mode 0755."""
@@ -78,45 +62,13 @@ def _inspect(path: Path, details: bool) -> Source:
     return Source(kind="directory", empty=not entries, shared=shared, digest=total.hexdigest())
 
 
-def _examine(path: Path) -> Source:
-    source = _inspect(path, details=False)
-    if source.kind not in ("file", "directory"):
-        return source
-    entries = [path] if source.kind == "file" else list(islice(_walk(path, _TOOL_FILES), MAX_EXAMINED))
-    found = {entry.parent for entry in entries if entry.name in databases.MARKER_FILES and entry != path}
-    found.update(filter(_is_sqlite, entries))
-    top = (entry for entry in entries if len(entry.relative_to(path).parts) <= _CODE_DEPTH)
-    return Source(
-        kind=source.kind,
-        shared=storage.is_network(file_system_type(path)),
-        databases=tuple(sorted(_printable(one.relative_to(path)) for one in found)[:MAX_DATABASES]),
-        has_code=any(entry.name in _PROJECT_FILES or entry.suffix in _CODE_SUFFIXES for entry in top),
-    )
-
-
-def _printable(path: Path) -> str:
-    return os.fsencode(path).decode(errors="replace")
-
-
-def _is_sqlite(path: Path) -> bool:
-    try:
-        found = path.lstat()
-        if not stat.S_ISREG(found.st_mode) or not found.st_size or found.st_size % _SQLITE_BLOCK:
-            return False
-        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)  # a task may have swapped it
-        with os.fdopen(descriptor, "rb", buffering=0) as file:
-            return file.read(len(databases.SQLITE_HEADER)) == databases.SQLITE_HEADER
-    except OSError:
-        return False
-
-
-def _walk(root: Path, skipped: frozenset[str] = frozenset()) -> Iterator[Path]:
+def _walk(root: Path) -> Iterator[Path]:
     """Yield the entries below `root` breadth first, because databases keep their control files at the top."""
     queue = deque([root])
     while queue:
         directory = queue.popleft()
         try:
-            names = sorted(set(os.listdir(directory)) - PLACEHOLDERS - skipped)
+            names = sorted(set(os.listdir(directory)) - PLACEHOLDERS)
         except OSError:
             if directory == root:
                 raise

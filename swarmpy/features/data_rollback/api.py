@@ -1,7 +1,7 @@
 """`/swarmpy/v1/stacks/{name}/data-rollback`: returns a stack to an earlier release or time, with its data."""
 
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Annotated
 
@@ -22,18 +22,22 @@ from swarmpy.features.stacks.plan.deploy import StackError, Step
 from swarmpy.features.stacks.plan.releases import rollback
 from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.model.commands import StartRelease
-from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.objects import Release, ReleaseData
+from swarmpy.model.errors import FailedPrecondition, Unavailable
+from swarmpy.model.objects import Node, Release, ReleaseData
 from swarmpy.model.snapshots import Manifest, erased_ids, host_of, is_path
 from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.bind_sources import INSPECT, Request
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.commands import check_rolled_back
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.releases import data, local_copies
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.releases import coverage, data, local_copies
 from swarmpy.plan.volumes.mounts import node_name, record_of
-from swarmpy.plan.volumes.saved import repositories
+from swarmpy.plan.volumes.saved import Key, repositories
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.calls import call_node
+from swarmpy.streams.fan_out import ask_each
 lazy from swarmpy.features.data_rollback.plan import choice
 lazy from swarmpy.features.data_rollback.plan.choice import Choice, preceding
 lazy from swarmpy.features.snapshots.api.moments import Finder
@@ -104,7 +108,8 @@ class DataRollbackApi:
             source, times = choice.source_before(state, following, manifests), ()
             is_of_its_time = False
         state, target, notes = choice.without_failures(state, target)
-        chosen = choice.choose_volumes(state, source, params.volumes)
+        checkouts = await self._checkouts(state, () if params.volumes else source.entries)
+        chosen = choice.choose_volumes(state, source, params.volumes, checkouts)
         if (user := restricted_user()) is not None:
             for restore in chosen.restores:
                 check_rolled_back(state, user, stack, restore.name)
@@ -134,6 +139,23 @@ class DataRollbackApi:
             "data": _render(state, chosen, [*times, *notes, *later])
             | {"undo": "" if params.no_snapshot else undo},
         }
+
+    async def _checkouts(self, state: ClusterState, keys: Iterable[Key]) -> set[Key]:
+        """Return the folders with a `.git`. Docker's CLI does not say where a project is."""
+        paths = {key: f"{path}/.git" for key in keys if (path := coverage.folder_of(state, key))}
+        found = set[Key]()
+
+        async def inspect(node: Node) -> str:
+            request = Request(paths={path: True for key, path in paths.items() if key[1] == node.id})
+            reply = await call_node(self._context.unfiltered_control().open_stream, node, INSPECT, request)
+            filled = {path for path, one in reply.sources.items() if one.exists and not one.empty}
+            found.update(key for key, path in paths.items() if key[1] == node.id and path in filled)
+            return reply.problem
+
+        nodes = (node for node in state.nodes if is_reachable(node) and any(node.id in key for key in paths))
+        if problems := await ask_each(nodes, inspect):
+            raise Unavailable(f"cannot inspect the stack's folders, so try again: {min(problems.values())}")
+        return found
 
     async def _after_uploads(self, stack: str) -> ClusterState:
         """Return the state once the stack's snapshots are stored. A release does not wait for that."""

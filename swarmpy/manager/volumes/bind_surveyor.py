@@ -1,6 +1,4 @@
-"""Asks the nodes what they have at the sources of writable bind mounts; see plan/volumes/binds.py
-and plan/volumes/folders.py.
-"""
+"""Asks the nodes what they have at the sources of writable bind mounts; see plan/volumes/binds.py."""
 
 import asyncio
 import logging
@@ -9,12 +7,12 @@ from msgspec.structs import replace
 
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.manager.volumes.surveyor import INTERVAL, MIN_INTERVAL
-from swarmpy.model.commands import ReportBindSources, ReportFolders
+from swarmpy.model.commands import ReportBindSources
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
-from swarmpy.model.streams.bind_sources import EXAMINE, INSPECT, Request, Source
-from swarmpy.plan.volumes import binds, folders, survey
+from swarmpy.model.streams.bind_sources import INSPECT, Request, Source
+from swarmpy.plan.volumes import binds, survey
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 from swarmpy.streams.calls import call_node
@@ -27,23 +25,14 @@ async def run(leader: LeaderContext) -> None:
     """Survey whenever one is due, for the length of a term."""
     with leader.watch(_concerns) as watch:
         while True:
-            state = watch.read()
-            request = binds.next_survey(state)
-            paths = folders.due(state)
+            request = binds.next_survey(watch.read())
             if request is not None:
                 await _survey(leader, request)
-            if paths:
-                await _examine(leader, paths)
-            if request is not None or paths:
                 await asyncio.sleep(MIN_INTERVAL)
-            await watch.wait(None if request is None and not paths else INTERVAL)
+            await watch.wait(None if request is None else INTERVAL)
 
 
 def _concerns(old: ClusterState, new: ClusterState) -> bool:
-    if any(key not in old.snapshots for key in changed_ids(old.snapshots, new.snapshots)):
-        return True
-    if any(map(folders.is_new, filter(None, map(new.volumes.get, changed_ids(old.volumes, new.volumes))))):
-        return True
     if old.bind_sources is not new.bind_sources or (new.bind_sources and old.nodes is not new.nodes):
         return True
     if old.nodes is not new.nodes or old.cluster is not new.cluster or old.services is not new.services:
@@ -71,22 +60,3 @@ async def _survey(leader: LeaderContext, request: ReportBindSources) -> None:
         await leader.submit(replace(request, sources=sources))
     except ClusterError as error:
         logger.warning("survey of bind sources not recorded: error=%s", error.message)
-
-
-async def _examine(leader: LeaderContext, paths: dict[str, list[str]]) -> None:
-    """Ask each node what its folders contain."""
-    sources: dict[str, dict[str, Source | None]] = {key: dict.fromkeys(own) for key, own in paths.items()}
-
-    async def examine(node: Node) -> str:
-        query = Request(paths=dict.fromkeys(paths[node.id], True))
-        reply = await call_node(leader.open_stream, node, EXAMINE, query)
-        sources[node.id] = {path: reply.sources.get(path) for path in paths[node.id]}
-        return reply.problem
-
-    nodes = filter(None, map(leader.state.nodes.get, paths))
-    for node_id, problem in (await ask_each(nodes, examine)).items():
-        logger.warning("cannot examine a node's folders: node=%s error=%s", node_id, problem)
-    try:
-        await leader.submit(ReportFolders(sources=sources))
-    except ClusterError as error:
-        logger.warning("content of folders not recorded: error=%s", error.message)

@@ -150,7 +150,9 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     """Whether it is known to have failed before any of its tasks could start."""
     data: ReleaseData | None = None
     project_folders: tuple[str, ...] = ()
-    """The sources of a deployment's bind mounts that are below its project's folder."""
+    """Unused. It is declared so that stored state decodes."""
+    project: str = ""
+    """The folder of a deployment's first Compose file, if its client has said so."""
     site_failure: str = ""
     """How a site still failed when the release succeeded. A rollback then does not choose this release."""
 

@@ -84,8 +84,8 @@ class SnapshotSettings(StrictStruct, frozen=True, kw_only=True):
     """Whether an admin has asked for the password, to keep it elsewhere."""
 
 
-LeftOut = Literal["", "size", "remote", "device", "system"]
-"""Why a volume is excluded, unless the user has asked for that."""
+LeftOut = Literal["", "size", "remote", "device", "system", "scratch", "unnamed"]
+"""Why snapshots do not read a volume, unless the user has excluded it. With an error, they lack its data."""
 
 
 class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):
@@ -159,6 +159,8 @@ class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
     """How many leaders have begun it."""
     progress: str = ""
     errors: tuple[str, ...] = ()
+    skipped: tuple[str, ...] = ()
+    """Describes the volumes that it has left to the next scheduled one. That is no failure."""
     restic_id: str = ""
     """The ID of its manifest, once that is stored."""
     stored: int = 0

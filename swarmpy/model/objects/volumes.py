@@ -113,14 +113,12 @@ class PastRestore(StrictStruct, frozen=True, kw_only=True, gc=False):
 
 
 class FolderContent(StrictStruct, frozen=True, kw_only=True, gc=False):
-    """What a node found in a host folder at `at` (cluster time, ns); see plan/volumes/folders.py."""
+    """Unused. It is declared so that stored state decodes."""
 
     at: int = 0
     databases: tuple[str, ...] = ()
-    """The absolute paths of the databases in it."""
     has_code: bool = False
     is_shared: bool = False
-    """Whether it is on a network file system."""
 
 
 class Volume(Object, frozen=True, kw_only=True, tag="volume"):

@@ -6,8 +6,6 @@ import msgspec
 
 from swarmpy.model.calls import NodeCall
 
-MAX_DATABASES = 10
-
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
     """What a node has at a path. `empty`, `shared` and `digest` are set only if details were requested."""
@@ -18,9 +16,6 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     """Whether it is on a network file system."""
     digest: str = ""
     """The SHA-256 of a small file. For a large file or a directory, a hash that tells copies apart."""
-    databases: tuple[str, ...] = ()
-    """The relative paths of the databases in it. This and `has_code` are set only by `EXAMINE`."""
-    has_code: bool = False
 
     @property
     def exists(self) -> bool:
@@ -43,5 +38,3 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
 
 INSPECT = NodeCall("bind.inspect", Request, Reply, timeout=20.0)
 CREATE = NodeCall("bind.create", Request, Reply, timeout=20.0)
-EXAMINE = NodeCall("bind.examine", Request, Reply, timeout=20.0)
-"""Searches folders for databases and source code."""

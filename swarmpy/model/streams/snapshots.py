@@ -3,6 +3,7 @@
 | Kind | Messages from the agent (<) and from the manager (>), if there is more than the reply |
 |---|---|
 | `SAVE` | < `ready`; > `freeze` with the parents by volume; < `frozen`; > `thaw`; < the reply |
+| | before `ready`, for volumes that no copy fits: < `direct`; > `store` with `StoreParams` |
 | | if deferred, before the reply: < `copied` with whether all volumes are, but for those with an error |
 | | in `failed`, and with `frozen_for`; > `store` with `StoreParams`, unless all copies are held |
 | `RELAY` | < `url`; then for each of restic's requests: < `request`, its body as `data`, `end`; |
@@ -20,8 +21,10 @@ from swarmpy.model.calls import Done, Empty, NodeCall
 from swarmpy.model.objects import Repository
 from swarmpy.model.streams.volumes import LocalVolume
 
-# How a volume was read: from a copy, directly with no write meanwhile, directly after a command, or not.
+# How a volume was read: from a copy; directly, and last with its writers frozen; directly with no write
+# meanwhile; directly after a command; or not.
 FREEZE = "freeze"
+DIRECT = "direct"
 UNCHANGED = "unchanged"
 COMMAND = "command"
 EXCLUDED = "excluded"
@@ -83,6 +86,8 @@ class SaveParams(msgspec.Struct, frozen=True, kw_only=True):
     """The volumes of tasks that have a command and should be running. Without it, they hold an old result."""
     changing: tuple[str, ...] = ()
     """The volumes that changed during an earlier attempt, and are therefore copied."""
+    direct: tuple[str, ...] = ()
+    """The volumes that are stored without a copy if there is no room for one."""
     backs_off: bool = False
     """Whether to fail at once if a freeze of these volumes has timed out lately."""
     is_extended: bool = False
@@ -99,7 +104,7 @@ class SaveParams(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StoreParams(msgspec.Struct, frozen=True, kw_only=True):
-    """What a deferred `SAVE` lacks, by volume."""
+    """Where volumes are stored. It is empty if the repository does not answer."""
 
     repositories: dict[str, Repository]
     parents: dict[str, Parent]

@@ -23,7 +23,9 @@ from swarmpy.plan.access.ownership import Owner, owners, specs_of, stack_of, wit
 from swarmpy.plan.admission import choices
 from swarmpy.plan.admission.admit import admit as admit_command
 from swarmpy.plan.declaration import Admitted, Permission
+from swarmpy.plan.orchestrator.slots import spec_parts
 from swarmpy.plan.rules import Rules
+from swarmpy.plan.volumes.data import bound_paths
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -142,6 +144,7 @@ def check_rolled_back(state: ClusterState, user: User, stack: str, name: str) ->
     """As `check_data`, but a stack may roll back a bind source that it uses alone and has the grant for."""
     owner = Owner(state, stack)
     users = {one.service for source in state.bind_sources_at(name) for one in source.users}
+    users.update(one.name for one in state.services if name in bound_paths(spec_parts(one.spec)[0]))
     is_own = bool(users) and users.issubset(service.name for service in owner.own_services)
     if not (is_own and owner.has_grant(Grant("bind", name))):
         check_data(state, user, name)

@@ -32,4 +32,4 @@ def narrowed_runs(runs: Iterable[Snapshot], stacks: Collection[str], names: Set[
             errors = (HIDDEN_CAUSE,) if scope and run.errors else ()
             bare = replace(run, progress="", retention_error="", displaced=(), stored=0, size=0, added=0)
             lost = tuple(text for text in run.lost if text.partition(" ")[0] in names)
-            yield replace(bare, errors=errors, volumes=volumes, scope=scope, lost=lost)
+            yield replace(bare, errors=errors, skipped=(), volumes=volumes, scope=scope, lost=lost)

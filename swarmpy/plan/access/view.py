@@ -299,7 +299,7 @@ class View:
                 cluster, snapshots=redacted_settings(state.cluster.snapshots), last_releases=own
             )
             names = {one.name for one in tables["volumes"].rows.values()}
-            names.update(one.path for one in tables["bind_sources"].rows.values())
+            names.update(path for one in seen.services for path in bound_paths(spec_parts(one.spec)[0]))
             runs = narrowed_runs(state.snapshots, seen.stacks, names)
             tables["snapshots"] = Table({run.id: run for run in runs})
         return dataclasses.replace(state, cluster=cluster, indexes=build_indexes(tables), **tables)

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from swarmpy.model.choices import OPTIONAL_SNAPSHOT
 from swarmpy.model.commands import AnyCommand, CreateService, UpdateService
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels import NAMESPACE_LABEL
@@ -14,10 +15,11 @@ from swarmpy.model.objects import Release, SnapshotScope
 from swarmpy.model.specs import ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.admission import image_references
 from swarmpy.plan.admission.service import normalise
+from swarmpy.plan.lookup.choices import is_chosen
 from swarmpy.plan.releases import history
 from swarmpy.plan.releases.data import MAX_LEAD, is_unscheduled_job
 from swarmpy.plan.volumes.checkpoints import image_of
-from swarmpy.plan.volumes.saved import Key, data_of
+from swarmpy.plan.volumes.saved import Key, data_of, recorded_data_of
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -38,17 +40,21 @@ def need(state: ClusterState, commands: Iterable[AnyCommand], *, rollback: bool 
         return None
     stack = specs[0].labels.get(NAMESPACE_LABEL, "")
     members = history.service_names(state, stack) if stack else set()
-    data = data_of(state, members.union(spec.name for spec in specs))
+    names = members.union(spec.name for spec in specs)
+    data = data_of(state, names)
+    optional = data.keys() - recorded_data_of(state, names).keys()  # or it could hold up its own repair
+    is_waived = rollback or is_chosen(state, OPTIONAL_SNAPSHOT, stack)
     for spec in specs:  # an import or a restore may have filled a volume that it has yet to use
         sources = (mount.source for mount in spec.task_template.container.mounts)
         for volume in (one for name in sources for one in state.volumes_named(name) if one.unclaimed):
             data.setdefault((volume.name, volume.node_id), set()).add(spec.name)
     required: dict[Key, set[str]] = {}
     for spec in specs:
-        if rollback or spec.labels.get(RELEASE_LABEL) == "optional":
+        if is_waived or spec.labels.get(RELEASE_LABEL) == "optional":
             continue
         for key, users in data.items():
-            if is_unscheduled_job(spec) or spec.name in writers(state, key[0], users):
+            is_at_risk = is_unscheduled_job(spec) or spec.name in writers(state, key[0], users)
+            if is_at_risk and key not in optional:
                 required.setdefault(key, set()).add(spec.name)
     number = history.first_number(state, stack)
     if last := history.latest(state, stack):

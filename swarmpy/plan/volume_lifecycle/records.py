@@ -147,7 +147,7 @@ class _Recorder:
                     volume, driver=requested.driver, options=dict(requested.options), provisional=False
                 )
             elif definitions.is_due(state, task.node_id, volume, requested):
-                volume = replace(volume, options=dict(requested.options), folder=None)
+                volume = replace(volume, options=dict(requested.options))
                 if not is_local(volume):
                     volume = replace(volume, users=(), left_by=(), single_writers=())
             is_unwritten = volume.unwritten or (

@@ -1,5 +1,6 @@
 """The named volumes that a task mounts, and whether their data is local to a node."""
 
+import posixpath
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -200,8 +201,22 @@ def node_name(state: ClusterState, node_id: str) -> str:
 def new_volume(state: ClusterState, name: str, node_id: str) -> Volume:
     """Return a record of a plain local volume without users, or for a path one with its source's users."""
     users = next((item.users for item in state.bind_sources_at(name) if item.node_id == node_id), ())
+    if name.startswith("/") and not users:  # jobs, global services and tasks that were never healthy
+        writers = {user_of(task) for task in state.tasks_on(node_id) if _writes_to(task, name)}
+        gone = {user for item in state.bind_sources_at(name) for user in item.users if user.slot}
+        users = tuple(sorted(writers - gone))
     key = volume_id(name, node_id)
     return Volume(id=key, name=name, node_id=node_id, node_name=node_name(state, node_id), users=users)
+
+
+def has_started(task: Task) -> bool:
+    """Return whether the task has had a container, healthy or not."""
+    return bool(task.status.container_id) or TaskState.STARTING <= task.status.state <= TaskState.COMPLETE
+
+
+def _writes_to(task: Task, path: str) -> bool:
+    sources = (posixpath.normpath(one.source) for one in task.view.container.mounts if one.may_store_data)
+    return has_started(task) and not task.one_off and path in sources
 
 
 def record_of(state: ClusterState, name: str, node_id: str) -> Volume | None:

@@ -11,13 +11,13 @@ from swarmpy.model.objects import Repository, Snapshot, Volume, VolumeSnapshot
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import FREEZE, UNCHANGED
 from swarmpy.plan.nodes import sickness
+from swarmpy.plan.volumes import uses
 from swarmpy.plan.volumes.binds import pinned_sources
 from swarmpy.plan.volumes.lineage import predecessors
 from swarmpy.plan.volumes.mounts import is_local, node_name
 from swarmpy.state.cluster_state import ClusterState
 
-Key = tuple[str, str]
-"""A volume's name and its node's ID."""
+Key = uses.Key
 MAX_QUIET_COPY = 2 << 30
 """Before a release, a volume up to this size is copied even if nothing writes to it."""
 LOST = "no node of the cluster has its snapshots any more"
@@ -84,7 +84,17 @@ def _is_lost(state: ClusterState, entry: VolumeSnapshot) -> bool:
 
 
 def data_of(state: ClusterState, services: Set[str]) -> dict[Key, set[str]]:
-    """Return the services' volumes and bind sources with current data, each with all its users' names."""
+    """Return the services' volumes and bind sources with current data, each with its users' names."""
+    mounted = uses.of_services(state, filter(None, map(state.service_named, sorted(services))))
+    found = recorded_data_of(state, services)
+    for key, names in uses.unrecorded(state, mounted).items():
+        found.setdefault(key, set()).update(names)
+    scratch = uses.scratch_names(mounted)
+    return {key: names for key, names in sorted(found.items()) if key[0] not in scratch}
+
+
+def recorded_data_of(state: ClusterState, services: Set[str]) -> dict[Key, set[str]]:
+    """Like `data_of`, for what the services' slots stay with, be it scratch."""
     volumes = (one for one in state.volumes if is_local(one) and not one.moved_to)
     users = {(one.name, one.node_id): {user.service for user in one.users} for one in volumes}
     users |= {(one.path, one.node_id): {user.service for user in one.users} for one in pinned_sources(state)}
@@ -101,7 +111,8 @@ def is_copied(entry: VolumeSnapshot) -> bool:
 def failures(run: Snapshot) -> dict[Key, str]:
     """Return the volumes of a snapshot's scope that it lacks, each with the reason."""
     if run.volumes or run.state == "complete":
-        return {(one.name, one.node_id): one.error for one in run.volumes if one.error}
+        errors = {(one.name, one.node_id): one.error for one in run.volumes}
+        return {key: error for key, error in errors.items() if error and key in run.keys}
     return dict.fromkeys(run.keys, "; ".join(run.errors) or "the snapshot settings have changed")
 
 

@@ -10,7 +10,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
-from swarmpy.model.databases import SQLITE_HEADER
 from swarmpy.model.objects import ForeignWriter
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.model.streams.snapshots import CopyRecord
@@ -136,11 +135,6 @@ class SimBindSources:
         if not details:
             return Source(kind="directory")
         return Source(kind="directory", empty=not content, digest=_digest(content).hex())
-
-    async def examine(self, path: str) -> Source:
-        """Describe a folder, which holds a database if its content begins as SQLite's does."""
-        is_database = self._storage.folders.get(path, b"").startswith(SQLITE_HEADER)
-        return Source(kind="directory", databases=("db",) if is_database else ())
 
     async def create(self, path: str) -> None:
         """Do nothing, because every folder exists."""

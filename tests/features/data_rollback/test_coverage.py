@@ -1,28 +1,22 @@
-"""Which data a rollback returns without names, and when it refuses. A database never stays behind."""
+"""Which data a rollback returns without names, and when it refuses. No data stays behind unasked."""
 
 import json
-import sqlite3
-from contextlib import closing
+import re
 
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.adapters.linux.bind_sources import HostBindSources
 from swarmpy.features.snapshots.plan.selection import select, with_folder
-from swarmpy.model import commands as c
 from swarmpy.model.errors import PermissionDenied
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import (
     Release,
     Repository,
-    Snapshot,
-    SnapshotScope,
     SnapshotSettings,
     StackGrants,
     User,
 )
 from swarmpy.model.storage import MAX_BIND_BYTES
-from swarmpy.model.streams.bind_sources import Source
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.access.commands import check_rolled_back
 from swarmpy.plan.releases import coverage
@@ -32,8 +26,6 @@ from tests.plan.volumes.harness import SharingHarness, mount, stateful
 
 NODE = "node-w1"
 UPLOADS = mount("uploads")
-SQLITE = Source(kind="directory", databases=("db.sqlite3",))
-CODE = Source(kind="directory", has_code=True)
 BOUND = {"type": "none", "o": "bind", "device": "/srv/db"}
 SETTINGS = SnapshotSettings(repository=Repository(location="/backups", password="secret"))
 
@@ -49,110 +41,92 @@ def service(name, *mounts, image="app:1"):
     return json.dumps(raw)
 
 
-def cluster(*services, found=None):
-    """Run the services. The stack's project is in /project, and the node has `found` its folders to have."""
+def cluster(*services):
+    """Run the services of a stack that was deployed from /home/shop."""
     h = SharingHarness()
     for text in services:
         h.deploy(text)
     h.settle()
-    inside = tuple(one.path for one in h.state.bind_sources if one.path.startswith("/project/"))
-    h.put(Put(Release(id="release", stack="shop", number=1, state="succeeded", project_folders=inside)))
-    h.submit(c.ReportFolders(sources={NODE: found or {}}))
+    h.put(Put(Release(id="release", stack="shop", number=1, state="succeeded", project="/home/shop")))
     return h
 
 
-def outcome(h, lacking=(), began_at=None):
+def outcome(h, lacking=(), began_at=None, extra=()):
     """Return the names of what goes back if the snapshot has all but `lacking`, or why nothing does."""
-    data = coverage.of_stack(h.state, "shop")
+    data = coverage.of_stack(h.state, "shop", {(name, NODE) for name in extra})
     stored = {key for key in data if key[0] not in lacking}
     reason = coverage.why_not_undoable(h.state, "shop", stored, began_at or h.now + 1)
     return reason or {key[0] for key in stored if not data[key].stays}
 
 
 @pytest.mark.parametrize(
-    ("mounted", "found", "returns"),
+    "mounted",
     [
-        (bind("/project/data"), SQLITE, True),
-        (bind("/project/media"), None, True),
-        (bind("/srv/state"), SQLITE, True),
-        (bind("/srv/pg", "/var/lib/postgresql/data"), None, True),
-        (bind("/srv/media"), None, False),
-        (bind("/project/src"), CODE, False),
-        (bind("/project/logs"), None, False),
-        (bind("/project/out", "/var/log/app"), None, False),
-        (bind("/project/run", "/run/app"), None, False),
-        (bind("/project/backups"), SQLITE, False),
-        (bind("/project/conf", "/etc/nginx/conf.d"), None, False),
-        (mount("db", **BOUND), None, True),
-        (mount("db", **BOUND), CODE, False),
+        bind("/home/shop/html"),
+        bind("/home/shopping"),
+        bind("/srv/media"),
+        bind("/home/shop/backups"),
+        bind("/home/shop/conf", "/etc/nginx/conf.d"),
+        mount("db", **BOUND),
     ],
 )
-def test_a_folder_goes_back_if_it_is_the_projects_data_or_holds_a_database(mounted, found, returns):
+def test_every_folder_goes_back_and_none_may_be_lacking_unless_it_is_newer(mounted):
     name = mounted["Source"]
-    h = cluster(service("shop_app", UPLOADS, mounted), found={"/srv/db" if name == "db" else name: found})
-    assert outcome(h) == ({"uploads", name} if returns else {"uploads"})
-    assert isinstance(outcome(h, lacking=[name]), str) == returns
+    h = cluster(service("shop_app", UPLOADS, mounted))
+    assert outcome(h) == {"uploads", name}
+    assert re.match(f"the snapshot lacks .* {name} of node w1", outcome(h, lacking=[name]))
     first_use = min(one.since for one in coverage.of_stack(h.state, "shop").values())
     assert outcome(h, lacking=[name], began_at=first_use) == {"uploads"}
 
 
-def test_a_database_beside_source_code_blocks_unless_it_has_a_mount_of_its_own():
-    found = {"/project": Source(kind="directory", has_code=True, databases=("data/db.sqlite3",))}
-    app = service("shop_app", UPLOADS, bind("/project", "/app"))
-    assert "/project of node w1 holds a database" in outcome(cluster(app, found=found))
-    h = cluster(app, service("shop_db", bind("/project/data")), found=found)
-    assert outcome(h) == {"uploads", "/project/data"}
+def test_scratch_and_system_paths_stay_even_if_the_snapshot_has_them():
+    h = cluster(service("shop_app", UPLOADS, bind("/srv/out", "/var/log/app"), bind("/var/run/docker.sock")))
+    assert outcome(h) == outcome(h, extra=["/srv/out"]) == {"uploads"}
+
+
+@pytest.mark.parametrize("mounted", [bind("/home/shop"), mount("all", o="bind", device="/home/shop")])
+def test_the_projects_checkout_blocks_unless_it_is_only_read(mounted):
+    assert "holds the project's own checkout" in outcome(cluster(service("shop_app", UPLOADS, mounted)))
+    reader = service("shop_app", UPLOADS, mounted | {"ReadOnly": True})
+    assert outcome(cluster(reader), lacking=[mounted["Source"]]) == {"uploads"}
 
 
 @pytest.mark.parametrize(
     "other", [bind("/srv/state"), bind("/srv"), mount("other", o="bind", device="/srv/state")]
 )
-def test_a_database_that_another_stack_writes_to_blocks(other):
+def test_a_folder_that_another_stack_writes_to_blocks(other):
     app = service("shop_app", UPLOADS, bind("/srv/state"))
-    found = {"/srv/state": SQLITE}
-    assert "service blog_app writes to it too" in outcome(
-        cluster(app, service("blog_app", other), found=found)
-    )
+    assert "service blog_app of another stack writes" in outcome(cluster(app, service("blog_app", other)))
     reader = service("blog_app", other | {"ReadOnly": True})
-    assert outcome(cluster(app, reader, found=found)) == {"uploads", "/srv/state"}
+    assert outcome(cluster(app, reader)) == {"uploads", "/srv/state"}
 
 
-def test_a_database_that_no_snapshot_reads_blocks_and_other_such_data_does_not():
+def test_another_stacks_volume_that_is_only_read_stays():
+    reader = service("shop_app", UPLOADS, mount("posts") | {"Target": "/posts", "ReadOnly": True})
+    assert outcome(cluster(service("blog_app", mount("posts")), reader)) == {"uploads"}
+
+
+def test_network_storage_blocks_because_no_snapshot_has_it():
     remote = mount("nfs", type="nfs", o="addr=192.0.2.9", device=":/db")
-    app = service("shop_app", UPLOADS)
-    h = cluster(app, service("shop_db", remote, image="postgres:17"))
-    assert "lacks the database in nfs" in outcome(h, lacking=["nfs"])
-    assert outcome(cluster(app, service("shop_files", remote)), lacking=["nfs"]) == {"uploads"}
-
-
-def test_folders_are_inspected_once_for_each_release():
-    h = cluster(
-        service("shop_app", bind("/project/data"), mount("db", **BOUND)), service("blog_app", bind("/b"))
-    )
-    assert folders.due(h.state) == {NODE: ["/srv/db"]}
-    h.submit(c.ReportFolders(sources={NODE: {"/srv/db": None}}))
-    h.advance(1)
-    h.put(Put(Snapshot(id="s", scope=SnapshotScope(reason="release", stack="shop"))))
-    assert folders.due(h.state) == {NODE: ["/project/data", "/srv/db"]}
-    h.submit(c.ReportFolders(sources={NODE: {"/srv/db": None, "/project/data": SQLITE}}))
-    assert not folders.due(h.state)
+    h = cluster(service("shop_app", UPLOADS), service("shop_files", remote))
+    assert "the snapshot lacks volume nfs" in outcome(h, lacking=["nfs"])
 
 
 @pytest.mark.parametrize(
-    ("size", "found", "left_out"),
+    ("found", "left_out", "is_lacking"),
     [
-        (1, None, None),
-        (MAX_BIND_BYTES + 1, None, "size"),
-        (1, Source(kind="directory", shared=True), "device"),
+        ({"size": 1}, None, False),
+        ({"size": MAX_BIND_BYTES + 1}, "size", True),
+        ({"options": {"type": "nfs4"}}, "remote", False),
+        ({"on_disk": False}, "system", False),
     ],
 )
-def test_a_bound_volume_is_stored_as_a_bind_mount_is(size, found, left_out):
-    h = cluster(service("shop_app", mount("db", **BOUND)), found={"/srv/db": found})
+def test_a_bound_volume_is_stored_as_a_bind_mount_is(found, left_out, is_lacking):
+    h = cluster(service("shop_app", mount("db", **BOUND)))
     listed = LocalVolume(name="db", on_disk=False, options=BOUND)
-    selection = select(
-        h.state, SETTINGS, {NODE: [with_folder(listed, LocalVolume(name="/srv/db", size=size))]}
-    )
+    selection = select(h.state, SETTINGS, {NODE: [with_folder(listed, LocalVolume(name="/srv/db", **found))]})
     assert (selection.left_out.get(("db", NODE)), bool(selection.volumes)) == (left_out, not left_out)
+    assert bool(selection.errors) == is_lacking
 
 
 def test_only_a_spec_can_choose_the_folder_that_a_restore_writes_to_on_another_node():
@@ -176,19 +150,3 @@ def test_a_deployer_rolls_back_only_a_bind_source_that_its_stack_uses_alone_with
     for path in ("/srv/b", "/srv/unused"):
         with pytest.raises(PermissionDenied):
             check_rolled_back(h.state, user, "shop", path)
-
-
-async def test_a_node_finds_databases_by_their_content_and_source_code_near_the_top(tmp_path):
-    for folder in ("instance", "pg", "node_modules/tool", "uploads/2026/01"):
-        (tmp_path / folder).mkdir(parents=True)
-    for name in ("instance/store", "node_modules/tool/cache.db", ".coverage"):
-        with closing(sqlite3.connect(tmp_path / name)) as database:
-            database.execute("create table orders (id)")
-    (tmp_path / "pg/PG_VERSION").write_text("17")
-    (tmp_path / "Thumbs.db").write_bytes(bytes(1024))
-    (tmp_path / "uploads/2026/01/script.js").touch()
-    found = await HostBindSources().examine(str(tmp_path))
-    assert (found.databases, found.has_code) == (("instance/store", "pg"), False)
-    assert (await HostBindSources().examine(str(tmp_path / "instance/store"))).databases == (".",)
-    (tmp_path / "manage.py").touch()
-    assert (await HostBindSources().examine(str(tmp_path))).has_code

@@ -3,10 +3,8 @@
 import json
 import re
 import shlex
-import sqlite3
 import subprocess
 import time
-from contextlib import closing
 
 import pytest
 
@@ -39,10 +37,11 @@ class Project:
         self.bound = root / "srv"
         self.mounts = mounts
         self.others = {}
-        for path in (self.folder / "data", self.folder / "logs", self.bound):
+        folders = self.folder / "html", self.folder / "logs", root / "media"
+        for path in (*folders, self.bound):
             path.mkdir(parents=True)
         token = cluster.swarmpy("user", "create", name, "--role=deployer", f"--stack={name}").stdout.strip()
-        binds = (f"bind={self.folder / path}" for path in (".", "data", "logs"))
+        binds = (f"bind={path}" for path in (self.folder, *folders))
         cluster.swarmpy("grant", "add", name, *binds, "volume-driver=local")
         self.user = Outsider(cluster, root, token, "m1")
 
@@ -71,14 +70,11 @@ class Project:
         return self.cluster.engine(*command, node="w1", check=False).stdout.split()
 
 
-def create_database(path):
-    with closing(sqlite3.connect(path)) as database:
-        database.execute("create table orders (id)")
-
-
-def test_failed_releases_are_undone_in_volumes_and_in_the_folders_that_hold_data(pair, tmp_path):
-    shop = Project(pair, "shop", tmp_path, ["./data:/data", "./logs:/logs", "uploads:/uploads", "db:/db"])
-    create_database(shop.folder / "data/shop.db")
+def test_failed_releases_are_undone_in_all_volumes_and_folders_but_scratch(pair, tmp_path):
+    folders = ["./html:/html", f"{tmp_path}/media:/media", "./logs:/var/log/app"]
+    shop = Project(pair, "shop", tmp_path, [*folders, "uploads:/uploads", "db:/db"])
+    targets = "/html", "/media", "/uploads", "/db"
+    (shop.folder / "html/index.php").touch()
     shop.deploy("good")
     command = "stack rollback --data --to 1 shop"
     assert set(UNDO.findall(shop.deploy("bad", code=1))) == {command}
@@ -87,28 +83,48 @@ def test_failed_releases_are_undone_in_volumes_and_in_the_folders_that_hold_data
     assert set(UNDO.findall(shop.run("status", 1))) == {command}
 
     output = shop.run("stack rollback --data shop")
-    assert [shop.lines(target) for target in ("/data", "/uploads", "/db")] == [["good"]] * 3
+    assert [shop.lines(target) for target in targets] == [["good"]] * 4
     assert (shop.bound / "log").read_text() == "good\n"
-    assert shop.lines("/logs") == ["good", "bad", "worse"]
+    assert shop.lines("/var/log/app") == ["good", "bad", "worse"]
 
     shop.run(UNDO.search(output)[1])
-    assert [shop.lines(target) for target in ("/data", "/uploads", "/db")] == [["good", "bad", "worse"]] * 3
+    assert [shop.lines(target) for target in targets] == [["good", "bad", "worse"]] * 4
 
 
-def test_a_database_beside_source_code_goes_back_only_by_name(pair, tmp_path):
+def test_beside_the_projects_checkout_data_goes_back_only_by_name(pair, tmp_path):
     blog = Project(pair, "blog", tmp_path, [".:/app", "uploads:/uploads"])
-    create_database(blog.folder / "db.sqlite3")
     blog.deploy()
     output = blog.deploy("bad")
-    assert "holds a database" in output
+    assert "holds the project's own checkout" in output
     assert not UNDO.search(output)
-    assert "name the volumes" in blog.run("stack rollback --data blog", 1)
+    assert "add the names" in blog.run("stack rollback --data blog", 1)
     assert [blog.lines(target) for target in ("/app", "/uploads")] == [["bad"], ["bad"]]
 
     blog.deploy("bad", DEBUG="1")
     assert "--to 1 blog blog_uploads" in blog.run("stack rollback --data blog blog_uploads", 1)
     blog.run("stack rollback --data --to 1 blog blog_uploads")
     assert [blog.lines(target) for target in ("/app", "/uploads")] == [["bad"], []]
+
+
+def test_the_folder_of_a_service_that_was_never_healthy_is_stored_and_goes_back(pair, tmp_path):
+    sick = Project(pair, "sick", tmp_path, [])
+    app = {"image": WEB_1, "stop_signal": "SIGKILL", "command": ["sleep", "9999"], "deploy": PLACE}
+    app |= {"volumes": ["./html:/data", "./logs:/var/log/app"]}
+    app |= {"healthcheck": {"test": "false", "start_period": "1h"}}
+    (sick.folder / "compose.yaml").write_text(json.dumps({"services": {"app": app}}))
+    sick.run(f"stack deploy --detach -c {sick.folder}/compose.yaml sick")
+    wait_until(lambda: "Starting" in pair.swarmpy("service", "ps", "sick_app").stdout, 60, "it is starting")
+    (sick.folder / "html/log").write_text("saved\n")
+    output = sick.run("snapshot create --stack sick")
+    assert re.search(r"/html w1 \S+ stored.*/logs w1 - excluded \(scratch\).* complete: 1 volume", output)
+
+    (sick.folder / "html/log").write_text("damaged\n")
+    command = f"stack rollback --detach --data --at {re.search(r'Snapshot (\w+) is', output)[1]} sick"
+    (sick.folder / "html/.git").mkdir()
+    (sick.folder / "html/.git/HEAD").write_text("ref: refs/heads/main\n")
+    assert "holds the project's own checkout" in sick.run(command, 1)
+    sick.run(f"{command} {sick.folder}/html")
+    wait_until(lambda: (sick.folder / "html/log").read_text() == "saved\n", 60, "the folder is back")
 
 
 def test_an_interrupted_restore_of_a_bound_volume_is_finished_and_the_migration_runs_again(pair, tmp_path):

@@ -290,8 +290,8 @@ def test_named_volumes_alone_go_back_and_one_with_another_writer_must_be_named(s
             await shop.roll_back(to=2)
         await shop.submit("blog_web", 3, "blog:1", volume="files")
         await asyncio.sleep(10)
-        left = (await shop.roll_back(dry_run=True))["data"]["left"]
-        assert left == {"files": "service blog_web writes to it too, so it goes back only if it is named"}
+        with pytest.raises(FailedPrecondition, match="blog_web of another stack writes to volume files"):
+            await shop.roll_back()
         reply = await shop.roll_back(volumes=("data",))
         await shop.ended()
         assert reply["data"]["undo"].endswith("--to 2 shop data")

@@ -1,6 +1,8 @@
 """Local copies on a small disk: they give way to the application, a restore, a move and a checkpoint."""
 
 import asyncio
+import mmap
+import os
 from pathlib import Path
 from tempfile import TemporaryFile
 
@@ -14,6 +16,7 @@ from swarmpy.features.checkpoints.adapter.exchange import DirectoryExchange
 from swarmpy.features.disks.adapter.resources import ProcResources
 from swarmpy.features.disks.agent.monitor import DiskMonitor
 from swarmpy.features.disks.port import DiskPorts
+from swarmpy.features.snapshots.adapter.live_volumes import mirror, views
 from swarmpy.features.snapshots.adapter.live_volumes.engine import EngineLiveVolumes
 from swarmpy.model.streams.snapshots import CopyRecord
 from swarmpy.model.streams.volumes import LocalVolume
@@ -131,3 +134,26 @@ async def test_a_held_copy_outlasts_its_own_upload_but_not_a_disk_that_the_appli
     grow(volume, 50)
     await host.free_copies(80)
     assert (await disk.live.has_copy(volume), await disk.live.read_record(volume)) == (False, None)
+
+
+async def test_a_write_that_leaves_a_files_times_as_they_were_is_read_again_by_a_direct_pass(tmp_path):
+    (data := tmp_path / "source").mkdir()
+    for name in ("old", "mapped"):
+        (data / name).write_bytes(bytes(4096))
+    view = tmp_path / "view"
+    views.attach(str(data), view)
+    try:
+        volume = LocalVolume(name=str(data), mountpoint=str(view / views.DATA))
+        with (data / "mapped").open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
+            async with EngineLiveVolumes(None, "", tmp_path).revisiting(volume):
+                pages[0] = 1
+                seen = {path.name: path.stat() for path in data.iterdir()}
+                pages[0] = 2
+        assert os.statvfs(volume.mountpoint).f_flag & os.ST_RDONLY
+    finally:
+        views.detach(view)
+    now = {path.name: path.stat() for path in data.iterdir()}
+    assert [now[name].st_mtime_ns == seen[name].st_mtime_ns for name in ("old", "mapped")] == [True, True]
+    assert now["mapped"].st_ctime_ns > seen["mapped"].st_ctime_ns
+    if mirror.fingerprint(data, 0.001):  # otherwise the file system's times prove nothing, and all are read
+        assert now["old"].st_ctime_ns == seen["old"].st_ctime_ns

@@ -1,17 +1,18 @@
 """When a cluster with no settings takes snapshots, what they hold, and how a gap is reported."""
 
 import json
+import re
 
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.plan import admission, schedule, selection, status, verification
+from swarmpy.features.snapshots.plan import admission, schedule, scopes, selection, status, verification
 from swarmpy.features.snapshots.plan.manifest import Results, conclude
 from swarmpy.features.snapshots.plan.problems import snapshot_problems
 from swarmpy.features.snapshots.plan.risks import unprotected_volumes, unsaved_volumes
 from swarmpy.model import commands as c
 from swarmpy.model.commands import SetChoices
-from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import (
     Follow,
     Repository,
@@ -24,8 +25,10 @@ from swarmpy.model.snapshots import ResticSnapshot, stored_name
 from swarmpy.model.streams.snapshots import Outcome
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.access.snapshots import narrowed_runs, redacted_settings
+from swarmpy.plan.admission import release_data
 from swarmpy.plan.problem_types import DAY, HOUR, MINUTE, Facts
 from swarmpy.plan.volumes.data import classify
+from swarmpy.plan.volumes.saved import data_of, failures
 from swarmpy.state.changes import Put
 from tests.plan.harness import SECOND
 from tests.plan.volumes.harness import VolumeHarness, mount, stateful
@@ -40,8 +43,8 @@ class Cluster(VolumeHarness):
         super().__init__(new=True)
         self.configure()
 
-    def configure(self, **fields):
-        repository = Repository(location="built-in", password="p")
+    def configure(self, location="built-in", **fields):
+        repository = Repository(location=location, password="p")
         fields |= {"schedule": "@hourly", "since": self.now}
         self.settings = SnapshotSettings(repository=repository, **fields)
         self.put(Put(replace(self.state.cluster, snapshots=self.settings)))
@@ -144,19 +147,87 @@ def test_a_snapshot_without_data_that_a_service_needs_is_not_complete(cluster, l
     assert not selection.select(cluster.state, cluster.settings, {"node-w1": ()}).errors
 
 
-def test_a_large_bind_mount_is_a_risk_until_the_user_decides(cluster):
-    cluster.deploy(stateful(mounts=[BIND]))
-    node_id = cluster.slots()[0].node_id
-    assert cluster.snapshot(replace(MEDIA, size=11 << 30)).state == "complete"
+@pytest.mark.parametrize("location", ["built-in", "/mnt/backup"])
+def test_without_a_large_folder_a_snapshot_is_partial_and_a_risk_until_the_user_decides(cluster, location):
+    cluster.configure(location)
+    cluster.deploy(stateful(mounts=[mount(), BIND]))
+    key = "/srv/media", cluster.slots()[0].node_id
+    cluster.advance(3 * DAY // SECOND)
+    run = cluster.snapshot(DATA, replace(MEDIA, size=11 << 30))
+    assert (run.state, run.stored, status.last_complete(cluster.state)) == ("partial", 1, None)
+    assert re.match(r"volume /srv/media on w.: it is over 10 GB", run.errors[0])
     problems, (risk,) = cluster.reports()
     assert (problems, risk.name, risk.label) == ([], "/srv/media", "No recent snapshot of 11GiB")
-    assert "--include PATH" in risk.fix
-    for field, stored in (("include", 1), ("exclude", 0)):
+    assert "--include" in risk.fix
+    assert not status.is_overdue(cluster.now, cluster.state)
+    for field, stored in (("include", 2), ("exclude", 1)):
         cluster.advance(1)
-        cluster.configure(**{field: ("/srv/*",)})
-        assert selection.bind_paths(cluster.state, cluster.settings, node_id) == {"/srv/media": False}
-        assert cluster.snapshot(replace(MEDIA, size=None)).stored == stored
-        assert cluster.reports() == ([], [])
+        cluster.configure(location, **{field: ("/srv/*",)})
+        assert selection.bind_paths(cluster.state, cluster.settings) == {key: False}
+        run = cluster.snapshot(DATA, replace(MEDIA, size=None))
+        assert (run.state, run.stored, cluster.reports()) == ("complete", stored, ([], []))
+
+
+def test_a_block_device_is_lacking_only_while_a_service_writes_to_it(cluster):
+    options = {"type": "ext4", "device": "/dev/sdb"}
+    cluster.deploy(stateful(mounts=[mount(), mount("disk", **options) | {"Target": "/disk"}]))
+    unused = LocalVolume(name="unused", on_disk=False, options=options)
+    run = cluster.snapshot(DATA, unused, replace(unused, name="disk"))
+    assert [error.partition(" on ")[0] for error in run.errors] == ["volume disk"]
+    assert cluster.reports()[0] == []
+
+
+def test_what_is_left_out_is_named_and_the_snapshot_is_complete(cluster):
+    logs = BIND | {"Source": "/srv/logs", "Target": "/var/log/app"}
+    system = BIND | {"Source": "/sys/fs", "Target": "/mine"}
+    remote = mount("nfs", type="nfs", o="addr=192.0.2.9", device=":/") | {"Target": "/nfs"}
+    cluster.configure(exclude=("/srv/media",))
+    cluster.deploy(stateful(mounts=[mount(), BIND, logs, system, remote]))
+    run = cluster.snapshot(DATA, MEDIA)
+    reasons = {"/srv/logs": "scratch", "/srv/media": "", "/sys/fs": "system", "nfs": "remote"}
+    assert {one.name: one.left_out for one in run.volumes if one.method == "excluded"} == reasons
+    assert (run.state, run.stored) == ("complete", 1)
+
+
+def test_a_folder_with_a_template_is_lacking_unless_it_is_called_scratch(cluster):
+    cluster.deploy(stateful(mounts=[BIND | {"Source": "/srv/{{.Task.Slot}}"}]))
+    assert [error.partition(" on ")[0] for error in cluster.snapshot().errors] == ["volume db:/media"]
+    cluster.submit(SetChoices(name="db", choices=("scratch=/media",)))
+    assert cluster.snapshot().state == "complete"
+
+
+def test_an_image_volume_that_no_task_keeps_is_lacking_once_it_has_data(cluster):
+    cluster.deploy(stateful(mounts=[BIND | {"ReadOnly": True}], affinity="none"))
+    for task in cluster.state.tasks:
+        cluster.put(Put(replace(task, status=replace(task.status, image_volumes=("/state",)))))
+    found = selection.select(cluster.state, cluster.settings, {})
+    assert {name for name, _ in found.errors} == {"db:/state"}
+    for task in cluster.state.tasks:
+        cluster.put(Put(replace(task, status=replace(task.status, empty_volumes=("/state",)))))
+    assert not selection.select(cluster.state, cluster.settings, {}).errors
+
+
+def test_the_snapshot_before_a_release_lacks_what_it_does_not_try(cluster):
+    cluster.deploy(stateful())
+    keys = ("data", cluster.slots()[0].node_id), ("lost", "removed-node")
+    run = Snapshot(id="s", scope=SnapshotScope(reason="release", volumes=keys))
+    run, (warning,) = scopes.narrowed(cluster.state, cluster.settings, run)
+    assert (run.keys, [one.name for one in run.volumes if one.error]) == (keys[:1], ["lost"])
+    assert ("lost" in warning, failures(run)) == (True, {}), "it holds no release up"
+
+
+@pytest.mark.parametrize("is_resting", [False, True])
+def test_a_skipped_volume_makes_a_snapshot_partial_unless_it_keeps_its_schedule(cluster, is_resting):
+    cluster.configure("/mnt/backup")
+    cluster.deploy(stateful())
+    key = "data", cluster.slots()[0].node_id
+    found = selection.select(cluster.state, cluster.settings, {key[1]: [DATA]})
+    selection.postpone(found, {key} if is_resting else set(), {key})
+    run = Snapshot(id="s", scheduled=True, started_at=cluster.now)
+    manifest, run = conclude(cluster.now, cluster.state, run, Results(found), None, [])
+    cluster.put(Put(replace(run, restic_id="manifest")))
+    assert (run.state == "complete", "complete" in manifest.tags, not run.skipped) == (is_resting,) * 3
+    assert cluster.reports() == ([], [])
 
 
 def test_a_cluster_state_that_was_not_stored_is_a_problem(cluster):
@@ -236,7 +307,6 @@ def test_a_stacks_long_snapshot_holds_up_only_retention_and_verification(cluster
     assert (schedule.next_run(cluster.state), verification.due(cluster.now, cluster.state)) == (None, 0)
     cluster.put(Put(Snapshot(id="next", scheduled=True)))
     assert schedule.next_run(cluster.state).id == "next"
-    assert schedule.recent(cluster.now, cluster.state, cluster.settings) == {key}
 
     record = next(one.admit for one in admission.COMMANDS if one.command is c.RecordSnapshot)
     for run in (replace(first, id="next"), replace(first, retention="done", volumes=())):
@@ -244,20 +314,33 @@ def test_a_stacks_long_snapshot_holds_up_only_retention_and_verification(cluster
     assert cluster.state.snapshots["next"].volumes, "the late retention of an older one takes nothing away"
 
 
-@pytest.mark.parametrize(
-    "spec",
-    [
-        stateful(mounts=[BIND], affinity="none"),
-        stateful(mounts=[BIND], replicas=None),
-        stateful(mounts=[BIND | {"Source": "/var/log/app"}]),
-    ],
-)
-def test_only_a_pinned_bind_mount_is_read(cluster, spec):
-    cluster.deploy(spec)
-    assert not any(
-        selection.bind_paths(cluster.state, cluster.settings, one.id) for one in cluster.state.nodes
-    )
-    assert cluster.due_in() is None
+@pytest.mark.parametrize("options", [{"affinity": "none"}, {"replicas": None}])
+def test_a_folder_is_read_although_no_task_stays_with_it(cluster, options):
+    cluster.deploy(stateful(mounts=[BIND], **options))
+    keys = {("/srv/media", task.node_id) for task in cluster.state.tasks}
+    assert selection.bind_paths(cluster.state, cluster.settings).keys() == keys
+    assert cluster.due_in() is not None
+
+
+def test_the_data_of_a_task_that_was_never_healthy_is_read_and_holds_no_repair_up(cluster):
+    cluster.submit(c.CreateService(id="db", spec=stateful(mounts=[mount(), BIND])))
+    cluster.plan()
+    cluster.survey()
+    cluster.plan()
+    (task,) = cluster.state.tasks
+    started = replace(task.status, state=TaskState.STARTING, container_id="one")
+    cluster.put(Put(replace(task, status=started)))
+    assert not any(one.users for one in (*cluster.state.volumes, *cluster.state.bind_sources))
+    assert {name for name, _ in data_of(cluster.state, {"db"})} == {"data", "/srv/media"}
+    assert cluster.due_in() is not None
+    assert cluster.snapshot(DATA, MEDIA).stored == 2
+    assert selection.select(cluster.state, cluster.settings, {task.node_id: "down"}).errors.keys() == {
+        ("data", task.node_id),
+        ("/srv/media", task.node_id),
+    }
+    repair = c.CreateService(id="db", spec=stateful(mounts=[mount(), BIND], image="app:2"))
+    need = release_data.need(cluster.state, [repair])
+    assert (len(need.scope.volumes), need.required) == (2, {})
 
 
 @pytest.mark.parametrize("is_data", [True, False])

@@ -14,6 +14,7 @@ from swarmpy.api.volumes.moves import VolumeMoves
 from swarmpy.api.volumes.operations import VolumeOperations
 from swarmpy.features.snapshots.api.volume_restores import find_manifest, run_request, wait_until_stored
 from swarmpy.features.snapshots.plan.problems import lost_copies
+from swarmpy.features.snapshots.port.live_volumes import NoRoomError
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
@@ -228,9 +229,7 @@ def test_without_a_copy_only_the_releases_that_could_not_be_undone_fail(shop):
             ("shop_db", {"image": "web:2", "volume": "data"}),
             ("shop_job", {"job": True}),
         ) * 2:
-            with pytest.raises(
-                FailedPrecondition, match=f"no room.*{name} the label {RELEASE_LABEL}=optional"
-            ):
+            with pytest.raises(FailedPrecondition, match=r"no room.*'swarmpy set shop optional-snapshot'"):
                 await shop.release(name, **options)
         assert (await shop.state()).services.rows == before.rows
         said = ["no snapshot was taken of data on node w1: no room for a copy"]
@@ -263,6 +262,48 @@ def test_a_volume_without_a_copy_stops_a_release_although_its_companion_has_one(
     run(shop, scenario)
 
 
+def test_a_stored_choice_lets_releases_go_on_without_a_copy(shop):
+    async def scenario():
+        shop.break_copies()
+        await shop.submit(c.SetChoices(name="shop", choices=("optional-snapshot",)))
+        (warning,), _ = await shop.release("shop_db", image="web:2", volume="data")
+        assert warning.endswith("no room for a copy")
+
+    run(shop, scenario)
+
+
+@pytest.mark.parametrize("is_reachable", [True, False])
+def test_without_room_for_a_copy_the_last_pass_goes_to_the_repository_while_frozen(shop, is_reachable):
+    frozen = []
+
+    async def refuse(*_):
+        raise NoRoomError("no room for a copy")
+
+    def read_directly(self, volume, *, copy):
+        if not copy:
+            frozen.append(bool(self._frozen))
+            self._copies["direct"] = self._storage.content[volume.name]
+        return "copy" if copy else "direct"
+
+    async def scenario():
+        shop.monkeypatch.setattr(SimLiveVolumes, "update_copy", refuse)
+        shop.monkeypatch.setattr(SimLiveVolumes, "directory", read_directly)
+        before = shop.data
+        if not is_reachable:
+            shop.break_repository()
+            with pytest.raises(FailedPrecondition, match="optional-snapshot"):
+                await shop.release("shop_db", image="web:2", volume="data")
+            return
+        (warning,), _ = await shop.release("shop_db", image="web:2", volume="data")
+        await asyncio.sleep(10)
+        (snapshot,) = await shop.scoped()
+        kept = await shop.stored(snapshot.id)
+        assert (kept.startswith(before), b"2" in kept, frozen) == (True, False, [False, True])
+        assert (snapshot.state, "room for a second copy" in warning) == ("complete", True)
+
+    run(shop, scenario)
+
+
 def test_each_release_tries_afresh_to_copy_data_whose_last_snapshot_failed(shop):
     async def scenario():
         shop.break_copies()
@@ -287,7 +328,7 @@ def test_a_job_waits_for_a_daemon_that_is_away_and_then_fails_unless_the_data_is
         await asyncio.sleep(5)
         shop.box("w1").kill()
         await asyncio.sleep(8)
-        with pytest.raises(FailedPrecondition, match=f"data on node w1.*shop_b the label {RELEASE_LABEL}"):
+        with pytest.raises(FailedPrecondition, match=r"data on node w1.*optional-snapshot"):
             await shop.release("shop_b", job=True)
         (warning,), seconds = await shop.release("shop_b", job=True, labels={RELEASE_LABEL: "optional"})
         assert (warning.endswith("the node is down"), seconds < 1) == (True, True)

@@ -11,7 +11,6 @@ import pytest
 
 from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
-from swarmpy.model.labels.snapshots import RELEASE_LABEL
 from tests.e2e.cluster import WEB_1, wait_until
 from tests.e2e.images import log
 from tests.e2e.private_labs import new_lab
@@ -81,19 +80,42 @@ class Shop:
         wait_until(is_stored, 120, "every snapshot is stored")
 
 
+def shrink_disk(cluster, name):
+    lab, member = cluster.lab, cluster.lab.node(name)
+    cluster.kill(name, "daemon")
+    nodes.signal_program(lab, member, "engine", signal.SIGTERM)
+    wait_until(lambda: nodes.find_program(lab, member, "engine") is None, 30, "the Engine stops")
+    cluster.exec_on(name, "sh", "-ec", SMALL_DISK, "sh", lab.name)
+    cluster.start_all()
+    wait_until(cluster._is_healthy, 45, f"{name} runs on a small disk")
+
+
+def test_data_that_fills_half_of_a_disk_is_stored_on_another_node_or_waived(tmp_path):
+    with new_lab("direct", workers=1) as cluster:
+        shrink_disk(cluster, "w1")
+        shop = Shop(cluster, tmp_path, "w1")
+        shop.shell("head -c 520m /dev/zero | tr '\\0' x >/data/uploads")
+        before = shop.shell("md5sum /data/uploads")
+        output = shop.deploy(2)
+        assert "room for a second copy" in output
+        assert re.search(r"volumes copied: volumes=shop_data frozen=[0-9.]*[1-9]", log(cluster, "w1"))
+        assert shop.shell("rm /data/uploads; cat /data/schema") == "2"
+        shop.undo(output)
+        assert (shop.shell("cat /data/schema"), shop.shell("md5sum /data/uploads")) == ("1", before)
+
+        cluster.kill("w1", "daemon")
+        cure = re.search(r"swarmpy (set shop optional-snapshot)", shop.deploy(3, status=1))[1]
+        shop.run(*cure.split())
+        assert "no snapshot was taken of shop_data" in shop.deploy(3, "--detach")
+
+
 def test_data_that_fills_much_of_a_single_disk_has_its_local_copy_as_the_way_back(tmp_path):
     with new_lab("small", workers=0) as cluster:
-        lab, member = cluster.lab, cluster.lab.node("m1")
-        cluster.kill("m1", "daemon")
-        nodes.signal_program(lab, member, "engine", signal.SIGTERM)
-        wait_until(lambda: nodes.find_program(lab, member, "engine") is None, 30, "the Engine stops")
-        cluster.exec_on("m1", "sh", "-ec", SMALL_DISK, "sh", lab.name)
-        cluster.start_all()
-        wait_until(cluster._is_healthy, 45, "m1 runs on a small disk")
+        shrink_disk(cluster, "m1")
         shop = Shop(cluster, tmp_path, "m1")
         shop.fill("rows", 290)
         shop.fill("more", 250)
-        assert f"{RELEASE_LABEL}=optional" in shop.deploy(2, status=1)
+        assert "swarmpy set shop optional-snapshot" in shop.deploy(2, status=1)
         assert shop.shell("rm /data/more; cat /data/schema") == "1"
 
         before = shop.shell("md5sum /data/rows")
@@ -134,7 +156,7 @@ def test_an_upload_outlasts_a_partition_and_a_leader_and_a_rollback_outlasts_the
         assert shop.shell("cat /data/schema") == "1"
 
         cluster.kill("w1", "daemon")
-        assert f"{RELEASE_LABEL}=optional" in shop.deploy(3, status=1)
+        assert "swarmpy set shop optional-snapshot" in shop.deploy(3, status=1)
         assert shop.shell("cat /data/schema") == "1"
 
 

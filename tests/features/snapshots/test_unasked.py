@@ -140,7 +140,8 @@ def test_a_stacks_long_snapshot_that_interrupts_the_clusters_does_not_hold_it_up
         await cluster.submit(c.StartSnapshot(snapshot=Snapshot(id="long", scope=scope)))
         await asyncio.sleep(90)
         runs = (await cluster.on("m1", cluster.control("m1").read_state)).snapshots
-        assert (runs["whole"].state, runs["long"].state) == ("complete", "running")
+        assert (runs["whole"].state, runs["whole"].errors, runs["long"].state) == ("partial", (), "running")
+        assert "another snapshot" in runs["whole"].skipped[0]
 
     monkeypatch.setattr(fakes.SimRestic, "backup", backup)
     cluster.run(scenario)

@@ -45,6 +45,7 @@ def describe_exclusion(saved: dict[str, Any]) -> str:
         "remote": "not on the node",
         "device": "device",
         "system": "system folder",
+        "scratch": "scratch",
     }
     reason = reasons.get(saved.get("left_out", ""))
     return f"excluded ({reason})" if reason else "excluded"

@@ -2,7 +2,7 @@
 
 import dataclasses
 import shlex
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from itertools import pairwise
 
 from msgspec.structs import replace
@@ -199,8 +199,10 @@ def preceding_runs(state: ClusterState, release: Release) -> list[Snapshot]:
     )
 
 
-def choose_volumes(state: ClusterState, source: Source, named: Collection[str]) -> Choice:
-    """Decide on each volume of the stack. Raises ClusterError."""
+def choose_volumes(
+    state: ClusterState, source: Source, named: Collection[str], checkouts: Set[Key] = frozenset()
+) -> Choice:
+    """Decide on each volume of the stack. `checkouts` are the folders with a `.git`. Raises ClusterError."""
     entries = source.entries
     stored = {name for name, _ in entries}
     if unknown := set(named) - stored:
@@ -208,15 +210,16 @@ def choose_volumes(state: ClusterState, source: Source, named: Collection[str]) 
             f"the snapshot {source.when} has no volume {listed(unknown)}: it has {listed(stored) or 'none'}"
         )
         raise InvalidArgument(_with_advice(source, text))
-    present = coverage.of_stack(state, source.stack)
-    if not named and not source.is_replaced:
+    present = coverage.of_stack(state, source.stack, entries.keys())
+    present |= {key: dataclasses.replace(present[key], has_project=True) for key in checkouts}
+    if not named:
         _check_whole(state, source, present)
     choice = Choice()
     for key, entry in sorted(entries.items()):
         if named and entry.name not in named:
             choice.left[entry.name] = "it is not named"
-        elif not named and (reason := _needs_naming(state, source, key, present.get(key))):
-            choice.left[entry.name] = f"{reason}, so it goes back only if it is named"
+        elif not named and present[key].stays:
+            choice.left[entry.name] = present[key].stays
         else:
             _check_node(state, *key)
             if entry.copy and key[1] != entry.node_id:
@@ -234,24 +237,18 @@ def choose_volumes(state: ClusterState, source: Source, named: Collection[str]) 
 
 
 def _check_whole(state: ClusterState, source: Source, present: Mapping[Key, coverage.Data]) -> None:
-    if reason := coverage.obstacle(state, present, source.entries.keys(), source.time):
-        names = ", ".join(sorted({name for name, _ in source.entries})) or "none"
+    stored = source.entries.keys()
+    if reason := coverage.obstacle(state, present, stored, source.time, is_undo=source.is_replaced):
+        names = ", ".join(sorted({name for name, _ in stored})) or "none"
         text = (
-            f"only a part of the data would go back to {source.when.removeprefix('of ')}: {reason}. Nothing "
-            f"was changed. To go on, name the volumes that should go back; the snapshot has {names}"
+            f"not all of the data can go back to {source.when.removeprefix('of ')}: {reason}. Nothing was "
+            f"changed. To go on, add the names of those that should go back; the snapshot has {names}"
         )
         raise FailedPrecondition(_with_advice(source, text))
 
 
 def _with_advice(source: Source, text: str) -> str:
     return f"{text}. {source.advice}" if source.advice else text
-
-
-def _needs_naming(state: ClusterState, source: Source, key: Key, present: coverage.Data | None) -> str:
-    """What a rollback has replaced returns as a whole, unless another stack writes to it."""
-    if present is None:
-        present = coverage.of_unused(state, source.stack, key)
-    return present.stays if present.is_shared or not source.is_replaced else ""
 
 
 def _check_node(state: ClusterState, name: str, node_id: str) -> None:

@@ -2,7 +2,7 @@
 
 A volume that nothing has written to for a while is read directly, and checked afterwards. One in use is
 copied locally, the last changes with its writers frozen, and restic reads the copy. A freeze therefore never
-waits for the repository.
+waits for the repository, unless no copy fits: then restic makes the passes itself.
 """
 
 import asyncio
@@ -24,6 +24,7 @@ from swarmpy.features.snapshots.port.live_volumes import (
     DisturbedError,
     FreezeTimeoutError,
     LiveVolumes,
+    NoRoomError,
     Writer,
 )
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
@@ -57,6 +58,9 @@ the time of the one before.
 """
 FIRST_BACKOFF, MAX_BACKOFF = 1.5 * 3600, 23 * 3600.0
 """Seconds without a scheduled freeze after one has timed out. They double each time."""
+
+_EXACT = {ss.DIRECT, ss.UNCHANGED}
+"""The methods that read the volume itself, and leave no change unnoticed."""
 
 Receive = Callable[[], Awaitable[Body]]
 
@@ -282,6 +286,8 @@ class _Save:
         """The fingerprints that will show any later change, by volume."""
         self._unmounted: set[str] = set()
         self._parents: dict[str, ss.Parent] = {}
+        self._direct: dict[str, ss.Outcome] = {}
+        """The latest pass of each volume that is stored without a copy."""
         self._frozen_for = 0.0
         self.others_cost = 0.0
         """The CPU seconds that the node spent on the stack's other volumes while this waited for them."""
@@ -307,10 +313,12 @@ class _Save:
                     self._fingerprints[volume.name] = await self._live.fingerprint(volume, 0)
                 else:
                     failed[volume.name] = holds.HELD
-        await self._precopy([one for one in volumes if self._methods.get(one.name) == ss.FREEZE], failed)
+        await self._precopy(volumes, failed)
         volumes = [volume for volume in volumes if volume.name not in failed]
-        if copied := [volume for volume in volumes if self._methods[volume.name] == ss.FREEZE]:
-            await self._freeze(copied)
+        copied = [volume for volume in volumes if self._methods[volume.name] == ss.FREEZE]
+        direct = [volume for volume in volumes if self._methods[volume.name] == ss.DIRECT]
+        if copied or direct:
+            await self._freeze(copied, direct)
         else:
             await self._skip_freeze()
         if self._params.deferred and volumes:
@@ -320,10 +328,14 @@ class _Save:
                 for volume in volumes:
                     await self._live.write_record(volume, record)
             await self._channel.send({"copied": is_copied, "failed": failed, "frozen_for": self._frozen_for})
-            store = decoding.convert((await self._receive()).get("store"), ss.StoreParams)
-            self._params = replace(self._params, repositories=store.repositories)
-            self._parents = store.parents
-        outcomes = [await self._upload(volume) for volume in volumes]
+            await self._receive_store()
+        frozen_for = round(self._frozen_for * SECOND)
+        outcomes = [
+            replace(self._direct[one.name], frozen_for=frozen_for)
+            if one in direct
+            else await self._upload(one)
+            for one in volumes
+        ]
         return [await self._checked(*pair) for pair in zip(volumes, outcomes, strict=True)]
 
     async def store(self, volumes: list[LocalVolume]) -> list[ss.Outcome]:
@@ -342,6 +354,11 @@ class _Save:
                 outcome = ss.Outcome(name=volume.name, error=holds.GONE, gone=True)
             outcomes.append(outcome)
         return outcomes
+
+    async def _receive_store(self) -> None:
+        store = decoding.convert((await self._receive()).get("store"), ss.StoreParams)
+        self._params = replace(self._params, repositories=store.repositories)
+        self._parents = store.parents
 
     async def _skip_freeze(self) -> None:
         await self._await_turn()
@@ -395,15 +412,41 @@ class _Save:
         previous = math.inf
         for _ in range(MAX_PASSES):
             began = loop.time()
-            for volume in (one for one in volumes if one.name not in failed):
-                doing = f"copying {volume.name}"
-                self._report(doing)
-                with _noting(failed, volume.name):
-                    await self._live.update_copy(volume, partial(self._report_bytes, doing))
+            for volume in volumes:
+                if volume.name not in failed and self._methods[volume.name] in (ss.FREEZE, ss.DIRECT):
+                    with _noting(failed, volume.name):
+                        await self._live_pass(volume)
             seconds = loop.time() - began
             if not SHORT_PASS <= seconds < previous / 2:
                 return
             previous = seconds
+
+    async def _live_pass(self, volume: LocalVolume) -> None:
+        """Update the volume's copy or, if that does not fit, what the repository has of it."""
+        if self._methods[volume.name] == ss.FREEZE:
+            doing = f"copying {volume.name}"
+            self._report(doing)
+            try:
+                await self._live.update_copy(volume, partial(self._report_bytes, doing))
+            except NoRoomError:
+                if volume.name not in self._params.direct:
+                    raise
+                await self._channel.send({"direct": True})
+                await self._receive_store()
+                if volume.name not in self._params.repositories:
+                    raise
+                self._methods[volume.name] = ss.DIRECT
+        if self._methods[volume.name] == ss.DIRECT:
+            async with self._live.revisiting(volume):
+                await self._direct_pass(volume)
+            if error := self._direct[volume.name].error:
+                raise VolumeError(f"no local copy fits, and it cannot be stored directly: {error}")
+
+    async def _direct_pass(self, volume: LocalVolume) -> None:
+        if last := self._direct.get(volume.name):
+            self._parents[volume.name] = ss.Parent(last.restic_id, ss.DIRECT)
+        outcome = await self._upload(volume)
+        self._direct[volume.name] = replace(outcome, added=outcome.added + (last.added if last else 0))
 
     async def _await_turn(self) -> None:
         """Wait until the other volumes of the same instant are ready too."""
@@ -412,18 +455,23 @@ class _Save:
         self._parents = decoding.convert((await self._receive()).get("freeze"), dict[str, ss.Parent])
         self.others_cost = self._live.cpu_time() - began
 
-    async def _freeze(self, volumes: list[LocalVolume]) -> None:
-        names = [volume.name for volume in volumes]
+    async def _freeze(self, copied: list[LocalVolume], direct: list[LocalVolume]) -> None:
+        names = [volume.name for volume in (*copied, *direct)]
         limit = self._params.freeze_timeout
         writers = await self._live.writers(names)
         now = None
-        async with self._live.freeze(volumes, writers, limit) as freeze:
+        async with AsyncExitStack() as stack:
+            for volume in direct:
+                await stack.enter_async_context(self._live.revisiting(volume))
+            freeze = await stack.enter_async_context(self._live.freeze(copied, writers, limit))
             await self._await_turn()
             await freeze.begin()
             await self._channel.send({"frozen": True})
             await freeze.copy()
             with suppress(TimeoutError):  # the freeze has ended by then, and `end` says so
-                async with asyncio.timeout(limit):
+                async with asyncio.timeout(limit if writers or not direct else None):
+                    for volume in direct:
+                        await self._direct_pass(volume)
                     now = await self._live.writers(names)
                     await self._receive()
             self._frozen_for = await freeze.end()
@@ -440,7 +488,7 @@ class _Save:
         if parent is not None and fingerprint and parent.fingerprint == fingerprint:
             return saved_as(restic_id=parent.restic_id, method=parent.method, size=parent.size)
         # What was read during writes may be older than its timestamps say.
-        usable = parent is not None and parent.method == method
+        usable = parent is not None and (parent.method == method or {parent.method, method} == _EXACT)
         node_tag = f"node={params.node_name}".replace(",", "_")
         self._report(f"storing {volume.name}")
         try:

@@ -56,7 +56,7 @@ def snapshot(item: Snapshot) -> Json:
         "taken_at": _time(max(own, default=item.started_at or item.requested_at)),
         "ended_at": _time(item.ended_at),
         "progress": item.progress,
-        "errors": item.errors,
+        "errors": (*item.errors, *item.skipped),
         "restic_id": item.restic_id,
         "stored": item.stored,
         "size": item.size,
@@ -167,7 +167,9 @@ def _own_part(access: Access, run: Snapshot, manifest: ResticSnapshot | None) ->
         scope = replace(scope, volumes=tuple(key for key in scope.volumes if is_own(key[0])))
     if run.verify or (scope and not (scope.volumes and scope.stack in ("", *access.user.stacks))):
         return None
-    run = replace(run, progress="", errors=(), retention_error="", added=0, volumes=(), scope=scope)
+    run = replace(
+        run, progress="", errors=(), skipped=(), retention_error="", added=0, volumes=(), scope=scope
+    )
     return replace(run, stored=len(own), size=sum(part.size for part in own))
 
 

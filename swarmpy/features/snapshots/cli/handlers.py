@@ -134,7 +134,8 @@ def _follow(parsed: ParsedArgs, client: Client, key: str) -> dict[str, Any]:
 
 
 def _describe(scope: dict[str, Any]) -> str:
-    subject = scope["stack"] or ", ".join(scope["volumes"])
+    is_checkpoint = scope["reason"] == "release" and not scope["release"]  # of one service only
+    subject = ", ".join(scope["volumes"]) if is_checkpoint or not scope["stack"] else scope["stack"]
     if scope["reason"] == "release":
         return f"{subject} before release {scope['release'] or ''}".rstrip()
     return f"{'stack' if scope['reason'] == 'request' else scope['reason']} {subject}"
@@ -148,7 +149,7 @@ def _reason(item: dict[str, Any]) -> str:
         kind = "release" if scope["reason"] == "release" else "the rollback in release"
         return f"before {kind} {scope['release']}"
     volumes = ", ".join(scope["volumes"])
-    texts = {"request": "requested", "release": "before a release"}
+    texts = {"request": "requested", "release": f"of {volumes}, before a release"}
     return escape_control(texts.get(scope["reason"], f"before {volumes} was {scope['reason']}"))
 
 

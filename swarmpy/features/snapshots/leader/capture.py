@@ -49,6 +49,7 @@ from swarmpy.pki.backup import SALT_BYTES
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.releases import local_copies
+from swarmpy.plan.volumes.saved import Key
 from swarmpy.ports import Body, Clock, Entropy, Stream
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, call_node, open_call
@@ -114,6 +115,7 @@ class Capture:
         """By service name. Replicas that have a group each are frozen in turn."""
         self._extended = set(run.required)
         """The volumes whose groups get the longer limit for their freeze."""
+        self._paths = selection.bind_paths(state, settings)
         self._previous: Manifest | None = None
         self._previous_id = ""
         self._listed: dict[str, ResticSnapshot] = {}
@@ -128,7 +130,10 @@ class Capture:
         listings = await self._list_volumes(self._state.nodes)
         results = Results(selection.select(self._state, self._settings, listings, self._run))
         if self._run.scheduled:
-            selection.postpone(results.selection, recent(self._run.started_at, self._state, self._settings))
+            busy = {key for run in self._state.snapshots if not run.ended for key in run.keys}
+            selection.postpone(
+                results.selection, recent(self._run.started_at, self._state, self._settings), busy
+            )
         try:
             async with TaskGroup() as tasks:
                 tasks.create_task(self._open_and_save_cluster(results))
@@ -205,7 +210,7 @@ class Capture:
     async def _sources_on(self, node: Node) -> tuple[tuple[str, ...], dict[str, bool]]:
         """Return the names of the node's volumes that may be stored, and the same for `bind_paths`."""
         names = tuple(one.name for one in await find_volumes(self._resources.open_stream, node))
-        return names, selection.bind_paths(self._state, self._settings, node.id)
+        return names, {path: limited for (path, key), limited in self._paths.items() if key == node.id}
 
     async def _measure_failed(self, results: Results) -> None:
         """Ask for the sizes of the volumes that failed, which their risk states."""
@@ -367,12 +372,31 @@ class Capture:
             commands={key: text for key, text in selection.commands(self._state).items() if key in services},
             needs_command=tuple(sorted(selection.needing_command(self._state, node_id).intersection(names))),
             changing=tuple(sorted(changing)),
+            direct=tuple(name for name in names if self._may_skip_copy((name, node_id))),
             holds=local_copies.on_node(self._resources.state(), node_id, self._run),
         )
         grants = [
             Grant(self._repository, volume_directory(self._cluster_id, node_id, name)) for name in names
         ]
         return Part(node, params, grants, self._activities)
+
+    def _may_skip_copy(self, key: Key) -> bool:
+        """Return whether a volume is stored directly if no copy fits. Only a release that needs it waits."""
+        is_same_disk = self._repository.is_built_in and len(self._state.nodes) == 1
+        return not is_same_disk and (key in self._run.required or not self._run.precedes_release)
+
+    async def _prepare(self, streams: AsyncExitStack, part: Part) -> None:
+        await part.open(streams, self._resources)
+        while await part.needs_repository():
+            try:
+                await self._await_repository()
+            except ResticError:
+                await part.refuse()
+            else:
+                await part.admit(self._parents[part.node.id], self._resources)
+
+    async def _await_repository(self) -> None:
+        await self._opened.wait()
 
     async def _attempt(self, parts: list[Part]) -> int:
         """Take the nodes through the steps together, and return an instant at which all were frozen.
@@ -385,7 +409,7 @@ class Capture:
 
         async def prepare(part: Part) -> None:
             async with preparing[part.node.id]:  # so that the node can tell what each part has cost
-                await part.prepare(streams, self._resources)
+                await self._prepare(streams, part)
 
         has_command = any(part.params.needs_command for part in parts)
         async with AsyncExitStack() as locks, AsyncExitStack() as streams:
@@ -476,21 +500,35 @@ class Part:
         if self.ended:
             await self._exit.aclose()
 
-    async def prepare(self, streams: AsyncExitStack, resources: Resources) -> None:
-        """Open the stream, and wait until the node has done all that it can without a freeze."""
+    async def open(self, streams: AsyncExitStack, resources: Resources) -> None:
+        """Open the stream, which `streams` closes."""
         streams.push_async_callback(self._exit.aclose)
         params = replace(
             self.params, repositories={} if self.params.deferred else await self._grant(resources)
         )
         opening = open_call(resources.open_stream, self.node, ss.SAVE, params)
         self._stream = await self._exit.enter_async_context(opening)
-        await self._expect("ready")
+
+    async def needs_repository(self) -> bool:
+        """Wait until the node has done all that it can without a freeze, or asks for `admit` or `refuse`."""
+        message = await self._expect("ready", "direct")
         self._activities.pop(self._key, None)
+        return "direct" in message
+
+    async def admit(self, parents: dict[str, ss.Parent], resources: Resources) -> None:
+        """Tell the node where to store its volumes."""
+        params = ss.StoreParams(repositories=await self._grant(resources), parents=parents)
+        await self._stream.send({"store": msgspec.to_builtins(params)})
+
+    async def refuse(self) -> None:
+        """Have the node go on with the volumes whose copies fit."""
+        await self._stream.send({"store": msgspec.to_builtins(ss.StoreParams(repositories={}, parents={}))})
 
     async def _grant(self, resources: Resources) -> dict[str, Repository]:
-        granting = granted(resources.open_stream, resources.restic.gateway, self.node, self._grants)
-        access = await self._exit.enter_async_context(granting)
-        self._access = dict(zip(self.params.volumes, access, strict=True))
+        if not self._access:
+            granting = granted(resources.open_stream, resources.restic.gateway, self.node, self._grants)
+            access = await self._exit.enter_async_context(granting)
+            self._access = dict(zip(self.params.volumes, access, strict=True))
         return {key: one.repository for key, one in self._access.items()}
 
     async def freeze(self, parents: dict[str, ss.Parent], *, alone: bool) -> None:
@@ -518,21 +556,20 @@ class Part:
 
     async def store(self, parents: dict[str, ss.Parent], resources: Resources) -> None:
         """End a deferred save."""
-        params = ss.StoreParams(repositories=await self._grant(resources), parents=parents)
-        await self._stream.send({"store": msgspec.to_builtins(params)})
+        await self.admit(parents, resources)
         await self._expect("end")
 
-    async def _expect(self, key: str) -> Body:
+    async def _expect(self, *keys: str) -> Body:
         message = await self._receive()
         while "progress" in message:
             text = f"{self.node.hostname}: {message['progress']}"
             self._activities[self._key] = text[:MAX_PROGRESS_LENGTH]
-            if key == "progress":
+            if "progress" in keys:
                 break
             message = await self._receive()
         if "end" in message:
             self._end(ss.SAVE.decode_reply(message).end)
-        elif key not in message:
+        elif message.keys().isdisjoint(keys):
             raise Unavailable(f"node {self.node.hostname} sent an unexpected message")
         return message
 

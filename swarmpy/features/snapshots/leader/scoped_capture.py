@@ -8,6 +8,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from itertools import groupby
 from operator import itemgetter
 
@@ -100,8 +101,12 @@ class ScopedCapture(Capture):
         )
         if self._run.precedes_release:
             self._empty = {key for key, volume in results.selection.volumes.items() if volume.empty}
-        errors = results.selection.errors.items()
-        await self._settle(VolumeSnapshot(name=key[0], node_id=key[1], error=error) for key, error in errors)
+        results.selection.errors |= {key: one.error for key, one in self._statuses.items() if one.error}
+        left_out = results.selection.left_out
+        await self._settle(
+            VolumeSnapshot(name=key[0], node_id=key[1], error=error, left_out=left_out.get(key, ""))
+            for key, error in results.selection.errors.items()
+        )
         sets = selection.by_stack(self._state, results.selection.groups)
         if self._run.precedes_release:  # a group that misses the deadline must not take others with it
             sets = [[group] for group in results.selection.groups]
@@ -129,12 +134,8 @@ class ScopedCapture(Capture):
 
     async def _sources_on(self, node: Node) -> tuple[tuple[str, ...], dict[str, bool]]:
         own = [name for name, node_id in self._run.keys if node_id == node.id]
-        limited = (
-            {}
-            if self._run.is_of_replaced_data
-            else selection.bind_paths(self._state, self._settings, node.id)
-        )
-        paths = {path: limited.get(path, False) for path in own if is_path(path)}
+        limited = {} if self._run.is_of_replaced_data else self._paths
+        paths = {path: limited.get((path, node.id), False) for path in own if is_path(path)}
         return tuple(name for name in own if name not in paths), paths
 
     async def _save_in_time(
@@ -149,7 +150,7 @@ class ScopedCapture(Capture):
                         results.outcomes.pop(key, None)
                     await self._save_or_fail(groups, results)
         except TimeoutError:
-            error = f"it was not copied within {COPY_TIME:g}s"
+            error = f"it was not copied within {COPY_TIME:g}s: run 'swarmpy snapshot create' first"
             if any(scopes.precedes(one, self._run) for one in scopes.running(self._leader.state)):
                 error = "an earlier snapshot of it is still being stored, so try again later"
             results.outcomes |= {key: ss.Outcome(name=key[0], error=error) for key in keys}
@@ -206,6 +207,9 @@ class ScopedCapture(Capture):
             except TimeoutError:
                 raise ResticError("the repository does not answer") from None
 
+    async def _await_repository(self) -> None:
+        await self._open()
+
     def _part(self, node_id: str, names: tuple[str, ...], changing: set[str]) -> Part:
         run = self._run
         if run.precedes_release:
@@ -228,7 +232,7 @@ class ScopedCapture(Capture):
         if not parts[0].params.deferred:
             return await super()._attempt(parts)
         async with AsyncExitStack() as locks, AsyncExitStack() as streams:
-            await take_step(parts, lambda part: part.prepare(streams, self._resources))
+            await take_step(parts, partial(self._prepare, streams))
             instant = await self._copy_frozen(parts, defaultdict(dict))
             if all(part.copied for part in parts):
                 statuses = [

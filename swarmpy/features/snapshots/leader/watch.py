@@ -17,14 +17,22 @@ lazy from swarmpy.features.snapshots.port.restic import Restic
 def _has_work(state: ClusterState) -> bool:
     if state.cluster is None or (settings := state.cluster.snapshots) is None:
         return False
-    return bool(state.volumes or state.bind_sources or state.snapshots) or not settings.repository.is_built_in
+    if state.volumes or state.bind_sources or state.snapshots or not settings.repository.is_built_in:
+        return True
+    mounts = (mount for service in state.services for mount in service.view.task_template.container.mounts)
+    return any(mount.source and mount.may_be_data for mount in mounts)  # it may never get a record
+
+
+def _concerns(old: ClusterState, new: ClusterState) -> bool:
+    is_changed = old.cluster is not new.cluster or old.services is not new.services
+    return is_changed or bool(new.volumes or new.bind_sources or new.snapshots)
 
 
 async def take_snapshots(
     leader: LeaderContext, restic: Callable[[], Restic], blobs: BlobStore | None
 ) -> None:
     """Wait for the first data, request or configured repository, then run the driver until cancelled."""
-    with leader.watch(lambda _old, new: _has_work(new)) as watch:
+    with leader.watch(_concerns) as watch:
         await watch.wait_until(_has_work)
     resources = Resources(
         leader.open_stream,

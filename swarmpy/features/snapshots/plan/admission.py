@@ -122,12 +122,11 @@ def _admit_start(now: int, state: ClusterState, command: c.StartSnapshot) -> Adm
     if settings.suspended and not snapshot.verify and not snapshot.precedes_release:
         raise FailedPrecondition(SUSPENDED)
     if snapshot.scope is not None:
-        scope, warnings = scopes.narrowed(state, settings, snapshot.scope, snapshot.required)
+        snapshot, warnings = scopes.narrowed(state, settings, snapshot)
         changes: list[Change] = []
-        if scope.volumes and snapshot.id not in state.snapshots:
-            copy = now if snapshot.precedes_release else 0
-            changes.append(Put(replace(snapshot, scope=scope, copy=copy), "requested"))
-        return changes, c.Result(id=snapshot.id if scope.volumes else "", warnings=warnings)
+        if snapshot.keys and snapshot.id not in state.snapshots:
+            changes.append(Put(replace(snapshot, copy=now if snapshot.precedes_release else 0), "requested"))
+        return changes, c.Result(id=snapshot.id if snapshot.keys else "", warnings=tuple(warnings))
     for other in history(state):
         reads_a_part = other.verify and other.scheduled
         is_alike = other.verify == snapshot.verify and not reads_a_part

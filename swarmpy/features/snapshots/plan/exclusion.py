@@ -1,19 +1,20 @@
 """Which volumes snapshots leave out, as far as the cluster state tells."""
 
-from collections.abc import Collection, Set
+from collections.abc import Collection, Iterator, Mapping, Set
 
 from msgspec.structs import replace
 
 from swarmpy.model.labels.snapshots import is_excluded, matches
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Volume
-from swarmpy.model.snapshots import is_path
 from swarmpy.model.storage import is_anonymous
 from swarmpy.plan.releases.history import stack_of
+from swarmpy.plan.volumes import uses
+from swarmpy.plan.volumes.affinity import protects_data
 from swarmpy.plan.volumes.binds import pinned_sources
 from swarmpy.plan.volumes.kept import kept_by_service
 from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_local, new_volume, requested_volume, task_volumes
-from swarmpy.plan.volumes.scratch import is_dispensable
+from swarmpy.plan.volumes.uses import Key
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -27,11 +28,18 @@ def made_up_names(state: ClusterState, names: Set[str]) -> set[str]:
     return found
 
 
-def excluded_names(state: ClusterState, names: Set[str], patterns: Collection[str] = ()) -> set[str]:
-    """Return those of the volumes `names` that are in no snapshot. `patterns` is the setting `exclude`."""
+def excluded_names(
+    state: ClusterState, names: Set[str], patterns: Collection[str] = (), *, is_replaced: bool = False
+) -> set[str]:
+    """Return those of the volumes `names` that are in no snapshot. `patterns` is the setting `exclude`.
+
+    Even scratch is kept before it `is_replaced` by a command.
+    """
     excluded = made_up_names(state, names) | {name for name in names if matches(name, patterns)}
     if others := names - excluded:  # only then are all tasks read
         excluded.update(others & _excluded_by_mounts(state))
+        if not is_replaced:
+            excluded.update(others & uses.scratch_names(uses.of_services(state, state.services)))
     return excluded
 
 
@@ -41,25 +49,38 @@ def _is_preview(state: ClusterState, service: Service | None) -> bool:
 
 
 def _excluded_by_mounts(state: ClusterState) -> set[str]:
-    """Return the volumes whose mount has the label, because the Engine keeps only those of a volume's
-    creation, those of images that hold no data, and the anonymous ones of previews.
+    """Return the unnamed volumes of previews, and the volumes whose mount has the label, because the Engine
+    keeps only those of a volume's creation.
     """
     specs = (service.view.task_template.container for service in state.services)
     mounts = [requested_volume(mount) for spec in specs for mount in spec.mounts]
-    scratch = set[str]()
+    found = set[str]()
     for task in state.tasks:  # for the names that are templates
         if task.desired <= TaskState.RUNNING and (own := task_volumes(state, task, task.node_id).values()):
             mounts += own
-            scratch.update(volume.name for volume in own if is_dispensable(state, task, volume))
             if _is_preview(state, state.services.get(task.service_id)):
-                scratch.update(volume.name for volume in own if ANONYMOUS_LABEL in volume.labels)
-    return {mount.name for mount in mounts if is_excluded(mount.labels)} | scratch
+                found.update(volume.name for volume in own if ANONYMOUS_LABEL in volume.labels)
+    return {mount.name for mount in mounts if is_excluded(mount.labels)} | found
+
+
+def unnamed_data(state: ClusterState, mounted: Mapping[Key, list[uses.Use]]) -> Iterator[Key]:
+    """Yield the mounts in which a running task has data, and that have no lasting name."""
+    for key, ((task, mount), *_) in mounted.items():
+        service = state.services[task.service_id]
+        is_serving = task.desired is task.status.state is TaskState.RUNNING and not task.job
+        is_unnamed = not mount.source and (mount.kind == "bind" or not protects_data(state, service))
+        if is_serving and is_unnamed and mount.holds_data and not _is_preview(state, service):
+            yield key
 
 
 def recorded_data(state: ClusterState) -> list[Volume]:
-    """Return the volumes and pinned bind sources that hold a slot's current data on a node of the cluster."""
-    volumes = [item for item in state.volumes if item.users and is_local(item) and not is_path(item.name)]
-    for source in pinned_sources(state):
-        record = new_volume(state, source.path, source.node_id)
-        volumes.append(replace(record, created_at=source.created_at))
-    return [item for item in volumes if item.node_id in state.nodes]
+    """Return the volumes and bind sources with current data on a node of the cluster, each as a record."""
+    found = {(one.name, one.node_id): one for one in state.volumes if one.users and is_local(one)}
+    mounted = uses.of_services(state, state.services)
+    times = {
+        key: state.services[mounted[key][0].task.service_id].created_at
+        for key in uses.unrecorded(state, mounted).keys() - found.keys()
+    }
+    times |= {(one.path, one.node_id): one.created_at for one in pinned_sources(state)}
+    found |= {key: replace(new_volume(state, *key), created_at=time) for key, time in times.items()}
+    return [item for _, item in sorted(found.items()) if item.node_id in state.nodes]

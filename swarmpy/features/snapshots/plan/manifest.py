@@ -22,6 +22,7 @@ from swarmpy.model.snapshots import (
 )
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import EXCLUDED, Outcome
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import Key, volume_entries
 from swarmpy.state.cluster_state import ClusterState
@@ -29,6 +30,7 @@ from swarmpy.state.cluster_state import ClusterState
 MAX_ERRORS = 20
 """How many errors a `Snapshot` object keeps. Those of volumes are also in its `volumes`."""
 MAX_FINGERPRINT_LENGTH = 128
+SKIPPED = "it was skipped, because another snapshot or a rollback was using it"
 NOT_SHARED = (
     "what the node stored is not in the repository as the leader sees it: the location must be the same "
     "storage on every node"
@@ -74,6 +76,9 @@ def conclude(
     entries = {(one.name, one.node_id): one for one in kept if not _has_moved(state, one, fresh)} | fresh
     cluster = results.cluster or (previous.cluster if previous else None)
     messages = [*results.errors, *_describe(state, errors)]
+    skipped = _describe(
+        state, dict.fromkeys(results.selection.postponed - results.selection.resting, SKIPPED)
+    )
     manifest = Manifest(
         id=run.id,
         cluster_id=state.cluster.id,
@@ -82,7 +87,7 @@ def conclude(
         swarmpy_version=__version__,
         cluster=cluster,
         volumes=tuple(entry for _, entry in sorted(entries.items())),
-        errors=tuple(messages),
+        errors=(*messages, *skipped),
         scope=run.scope,
         scheduled=run.scheduled,
         shrinks=shrinks(now, state, previous, fresh),
@@ -90,7 +95,8 @@ def conclude(
     keys = sorted(entries.keys() | errors.keys() | results.selection.excluded)
     return manifest, replace(
         run,
-        state="partial" if messages else "complete",
+        state="partial" if manifest.errors else "complete",
+        skipped=tuple(skipped[:MAX_ERRORS]) if gate_is_open(state) else (),
         errors=tuple(messages[:MAX_ERRORS]),
         stored=len(fresh),
         size=sum(entry.size for entry in fresh.values()),

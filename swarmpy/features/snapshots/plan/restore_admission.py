@@ -103,7 +103,7 @@ def _choose(state: ClusterState, targets: restore_planner.Targets, group: list[V
 
 def _check_idle(state: ClusterState, volume: Volume) -> None:
     where = f"volume {volume.name} of node {volume.node_name}"
-    if not is_local(volume) or folders.is_out_of_reach(state, volume):
+    if not is_local(volume) or folders.is_out_of_reach(volume):
         raise FailedPrecondition(f"{where} is not in the Engine's directory: restore it with --as NAME")
     if is_moving(volume):
         raise FailedPrecondition(f"{where} is being moved: try again when that has finished")

@@ -9,14 +9,13 @@ from operator import itemgetter
 from swarmpy.features.snapshots.plan.problems import MAX_DETAIL_LENGTH
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model.objects import SnapshotSettings
-from swarmpy.model.storage import MEMORY_TYPES
 from swarmpy.plan.access.snapshots import is_redacted
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.scheduler.explain import format_bytes
-from swarmpy.plan.volumes.affinity import stays_local
-from swarmpy.plan.volumes.mounts import node_name, record_of, requested_volume
+from swarmpy.plan.volumes import uses
+from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import short_time
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
@@ -73,7 +72,7 @@ def _is_problem(facts: Facts, protection: Protection) -> bool:
     """A node that is down is the problem itself, and one that has just returned gets time for a snapshot."""
     entry = protection.entry
     node = facts.state.nodes.get(entry.node_id)
-    if not protection.is_stale or entry.empty or node is None or not is_reachable(node):
+    if not protection.is_stale or entry.empty or entry.left_out or node is None or not is_reachable(node):
         return False
     has_returned = entry.taken_at < node.status.since and node.created_at < node.status.since - RETRY_TIME
     return not (has_returned and facts.now < node.status.since + RETRY_TIME)
@@ -101,7 +100,8 @@ def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
             is_problem = not settings.suspended and _is_problem(facts, protection)
             if not is_problem and (cause := _cause(settings, protection)):
                 found.append((*cause, name, protection.entry.size))
-        remote = _remote_data(state)
+        mounts = (use.mount for own in uses.of_services(state, state.services).values() for use in own)
+        remote = {one.source for one in mounts if one.kind == "remote" and one.holds_data and one.source}
         remote -= excluded_names(state, remote, settings.exclude)
         found += [("network storage and plugins are left out", _OWN_TOOLS, name, 0) for name in remote]
     for reason, group in groupby(sorted(found), key=itemgetter(0)):
@@ -119,25 +119,11 @@ def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
         )
 
 
-def _remote_data(state: ClusterState) -> set[str]:
-    """Return the volumes and bind sources that services write to, and that are on no node's own disk."""
-    mounts = (one for service in state.services for one in service.view.task_template.container.mounts)
-    written = [mount for mount in mounts if mount.may_store_data and mount.source]
-    found = {item.path for item in state.bind_sources if item.content == "network" and item.users}
-    for volume in (requested_volume(mount) for mount in written if mount.type != "bind"):
-        if not stays_local(state, volume) and volume.options.get("type") not in MEMORY_TYPES:
-            found.add(volume.name)
-    return found
-
-
 def _cause(settings: SnapshotSettings, protection: Protection) -> tuple[str, str] | None:
     """Return why a volume has no recent snapshot, and the remedy. None if it has one, or soon will."""
     entry = protection.entry
-    if entry.left_out == "size":
-        fix = "run 'swarmpy snapshot configure' with '--include PATH' to store it, or with '--exclude PATH'"
-        return "a bind mount over 10 GB is left out", fix
-    if entry.left_out == "device":
-        return "a volume with the option device is left out", _OWN_TOOLS
+    if entry.left_out and entry.error:
+        return "snapshots do not read it", entry.error
     if protection.health == "failed":
         return _FAILED, protection.error
     if protection.health == "overdue":

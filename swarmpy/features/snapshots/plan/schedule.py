@@ -70,7 +70,7 @@ def next_after(settings: SnapshotSettings, instant: int) -> int:
 
 def data_times(state: ClusterState, settings: SnapshotSettings) -> dict[Key, int]:
     """Return when each recorded volume that is not excluded can have its first snapshot."""
-    records = [item for item in recorded_data(state) if not folders.is_out_of_reach(state, item)]
+    records = [item for item in recorded_data(state) if not folders.is_out_of_reach(item)]
     excluded = excluded_names(state, {item.name for item in records}, settings.exclude)
     return {
         (one.name, one.node_id): one.created_at + FIRST_DELAY for one in records if one.name not in excluded
@@ -137,7 +137,7 @@ def stack_using(state: ClusterState, key: Key) -> str:
 
 
 def recent(now: int, state: ClusterState, settings: SnapshotSettings) -> set[Key]:
-    """Return the volumes that a scheduled snapshot need not read yet, or that another is reading.
+    """Return the volumes that a scheduled snapshot need not read yet.
 
     A volume that is due takes along those of its stack that rest no longer than it does. Each snapshot of a
     stack's costliest volume thus has the whole stack.
@@ -153,8 +153,7 @@ def recent(now: int, state: ClusterState, settings: SnapshotSettings) -> set[Key
     for key in data_times(state, settings).keys() - resting:
         if stack := stack_using(state, key):
             longest[stack] = max(longest.get(stack, 0), good.get(key, 0))
-    left = {key for key in resting if good[key] > longest.get(stack_using(state, key), -1)}
-    return left | {key for run in state.snapshots if not run.ended for key in run.keys}
+    return {key for key in resting if good[key] > longest.get(stack_using(state, key), -1)}
 
 
 def overdue_at(settings: SnapshotSettings, last_good: int) -> int:

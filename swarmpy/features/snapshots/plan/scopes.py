@@ -1,15 +1,15 @@
 """Snapshots that have a scope: what they read, and in which order they run."""
 
-from collections.abc import Collection
-
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan.exclusion import excluded_names
 from swarmpy.features.snapshots.plan.selection import MISSING, Selection, select
-from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings
+from swarmpy.model.objects import Snapshot, SnapshotSettings, VolumeSnapshot
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.releases.history import service_names
+from swarmpy.plan.volumes import uses
 from swarmpy.plan.volumes.restores import is_restoring
 from swarmpy.plan.volumes.saved import Key, history, without_snapshot
 from swarmpy.state.changes import Put
@@ -38,18 +38,27 @@ def is_any_awaited(state: ClusterState) -> bool:
     return any(is_awaited(state, run) for run in running(state))
 
 
-def narrowed(
-    state: ClusterState, settings: SnapshotSettings, scope: SnapshotScope, required: Collection[Key] = ()
-) -> tuple[SnapshotScope, tuple[str, ...]]:
-    """Return the scope without the volumes that must hold nothing up, and warnings about those."""
-    excluded = excluded_names(state, {name for name, _ in scope.volumes}, settings.exclude)
-    keys = [key for key in scope.volumes if key[0] not in excluded]
-    if scope.reason == "release":
-        reasons = {key: _obstacle(state, key, is_required=key in required) for key in keys}
+def narrowed(state: ClusterState, settings: SnapshotSettings, run: Snapshot) -> tuple[Snapshot, list[str]]:
+    """Return the run without the volumes that must hold nothing up, and warnings about those.
+
+    The data that a release does not even try to copy has an error from the start, so it is never complete.
+    """
+    scope = run.scope
+    assert scope is not None
+    excluded = excluded_names(
+        state, {name for name, _ in run.keys}, settings.exclude, is_replaced=run.is_of_replaced_data
+    )
+    keys = [key for key in run.keys if key[0] not in excluded]
+    if run.precedes_release:
+        reasons = {key: _obstacle(state, key, is_required=key in run.required) for key in keys}
+        reasons |= {(one.name, one.node_id): one.error for one in run.volumes if one.name not in excluded}
+        lacking = (VolumeSnapshot(name=key[0], node_id=key[1], error=one) for key, one in reasons.items())
+        run = replace(run, volumes=tuple(one for one in lacking if one.error))
     else:
-        reasons = {key: "it is excluded from snapshots" if key not in keys else "" for key in scope.volumes}
-    warnings = tuple(without_snapshot(state, key, reason) for key, reason in reasons.items() if reason)
-    return replace(scope, volumes=tuple(key for key in keys if not reasons[key])), warnings
+        reasons = {key: "it is excluded from snapshots" if key not in keys else "" for key in run.keys}
+    warnings = [without_snapshot(state, key, reason) for key, reason in reasons.items() if reason]
+    scope = replace(scope, volumes=tuple(key for key in keys if not reasons[key]))
+    return replace(run, scope=scope), warnings
 
 
 def _obstacle(state: ClusterState, key: Key, *, is_required: bool) -> str:
@@ -65,6 +74,14 @@ def _obstacle(state: ClusterState, key: Key, *, is_required: bool) -> str:
     return sickness.describe(node) if is_reachable(node) else "the node is down"
 
 
+def mounts_of(state: ClusterState, run: Snapshot) -> set[Key]:
+    """Return what the run's stack has mounted, unless the run is only of the data that a command replaces."""
+    if run.scope is None or not run.scope.stack or run.is_of_replaced_data:
+        return set()
+    services = map(state.service_named, service_names(state, run.scope.stack))
+    return set(uses.of_services(state, filter(None, services)))
+
+
 def select_within(
     state: ClusterState,
     settings: SnapshotSettings,
@@ -76,7 +93,8 @@ def select_within(
     restoring = state.restoring_volumes() if run.is_of_replaced_data else ()
     state = state.with_changes([Put(replace(one, restore=None), "") for one in restoring], at=state.at)
     selection = select(state, settings, listings, run)
-    errors = ((key, error) for key, error in selection.errors.items() if key in run.keys)
+    unnamed = {key for key in mounts_of(state, run) if selection.left_out.get(key) == "unnamed"}
+    errors = ((key, error) for key, error in selection.errors.items() if key in run.keys or key in unnamed)
     selection.errors = {key: error for key, error in errors if error != MISSING or reason == "request"}
     failed = {node_id: text for node_id, text in listings.items() if isinstance(text, str)}
     selection.errors |= {

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.plan.exclusion import excluded_names, made_up_names
+from swarmpy.features.snapshots.plan.exclusion import excluded_names, made_up_names, unnamed_data
 from swarmpy.features.snapshots.plan.schedule import is_unasked, stack_using
 from swarmpy.model import storage
 from swarmpy.model.labels.snapshots import COMMAND_LABEL, is_excluded, matches
@@ -15,9 +15,10 @@ from swarmpy.model.objects import LeftOut, Snapshot, SnapshotSettings, VolumeSna
 from swarmpy.model.snapshots import is_path, is_volume_directory, volume_directory
 from swarmpy.model.streams.snapshots import EXCLUDED
 from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases.history import service_names
 from swarmpy.plan.volume_lifecycle.moves import next_tasks
-from swarmpy.plan.volumes import folders, replicas
+from swarmpy.plan.volumes import folders, replicas, uses
 from swarmpy.plan.volumes.binds import pinned_sources
 from swarmpy.plan.volumes.data import classify
 from swarmpy.plan.volumes.mounts import is_local, record_of, task_volumes, user_of
@@ -27,6 +28,13 @@ from swarmpy.state.cluster_state import ClusterState
 
 MISSING = "it is gone from its node, although a service needs it: restore it with 'swarmpy snapshot restore'"
 ROLLING_BACK = "a rollback is replacing the data of its stack"
+LACKS: dict[LeftOut, str] = {
+    "size": "it is over 10 GB: name it in 'swarmpy snapshot configure' with --include, or with --exclude",
+    "device": "snapshots read no device: back it up yourself, and name it in 'swarmpy snapshot configure "
+    "--exclude'",
+    "unnamed": "it has no lasting name: mount a named volume, or run 'swarmpy set SERVICE scratch=PATH'",
+}
+"""The errors for a service's data that no snapshot reads. Its owner has yet to decide on it."""
 NOT_A_VOLUME = "lost+found"
 """The Engine lists it as a volume if its directory for volumes is the root of a file system."""
 
@@ -44,11 +52,13 @@ class Selection:
     """The volumes that the snapshot should read but cannot, each with the reason."""
     excluded: set[Key] = field(default_factory=set)
     left_out: dict[Key, LeftOut] = field(default_factory=dict)
-    """Those of `excluded` that the user has not asked to exclude."""
+    """Why some of `excluded` and of `errors` are never read."""
     sizes: dict[Key, int] = field(default_factory=dict)
     """The bytes of volumes that are not stored, as far as they were measured."""
     postponed: set[Key] = field(default_factory=set)
     """The volumes that wait for the next scheduled snapshot, mostly because their last is recent enough."""
+    resting: set[Key] = field(default_factory=set)
+    """Those of `postponed` that keep their own schedule. Without any other, a snapshot is not complete."""
     groups: list[Group] = field(default_factory=list)
 
 
@@ -68,10 +78,10 @@ def needing_command(state: ClusterState, node_id: str) -> set[str]:
     }
 
 
-def bind_paths(state: ClusterState, settings: SnapshotSettings, node_id: str) -> dict[str, bool]:
-    """Return the bind sources to ask a node for, each with whether its size decides if it is stored."""
-    paths = (item.path for item in pinned_sources(state) if item.node_id == node_id)
-    return {path: not matches(path, (*settings.include, *settings.exclude)) for path in paths}
+def bind_paths(state: ClusterState, settings: SnapshotSettings) -> dict[Key, bool]:
+    """Return the bind sources to ask the nodes for, each with whether its size decides if it is stored."""
+    keys = (key for key in data_of(state, {one.name for one in state.services}) if is_path(key[0]))
+    return {key: not matches(key[0], (*settings.include, *settings.exclude)) for key in keys}
 
 
 def bound_folders(
@@ -79,13 +89,14 @@ def bound_folders(
 ) -> dict[str, str]:
     """Return by name the folders of those of a node's volumes that are stored as bind sources are."""
     bound = {one.name: storage.bound_path(one.options) for one in listing if one.driver == "local"}
-    scope = run.scope if run else None
-    is_replaced = scope is not None and scope.reason == "replaced"
-    return {
-        name: path
-        for name, path in bound.items()
-        if path and (is_replaced or folders.is_stored(state, state.volume_on(name, node_id)))
-    }
+    if (run is None or not run.is_of_replaced_data) and any(bound.values()):
+        unrecorded = uses.unrecorded(state, uses.of_services(state, state.services))
+        bound = {
+            name: path
+            for name, path in bound.items()
+            if (name, node_id) in unrecorded or folders.is_stored(state.volume_on(name, node_id))
+        }
+    return {name: path for name, path in bound.items() if path}
 
 
 def has_size_limit(settings: SnapshotSettings, run: Snapshot, name: str, path: str) -> bool:
@@ -97,9 +108,11 @@ def has_size_limit(settings: SnapshotSettings, run: Snapshot, name: str, path: s
 def with_folder(volume: LocalVolume, folder: LocalVolume | None) -> LocalVolume:
     """Return a bound volume with what its node has found at its folder."""
     if folder is None:
-        return volume
-    labels = volume.labels | folder.labels
-    return replace(volume, on_disk=folder.on_disk, labels=labels, size=folder.size, empty=folder.empty)
+        return replace(volume, on_disk=True)  # reading it fails, and says why
+    labels, options = volume.labels | folder.labels, volume.options | folder.options
+    return replace(
+        volume, on_disk=folder.on_disk, labels=labels, options=options, size=folder.size, empty=folder.empty
+    )
 
 
 def select(
@@ -111,11 +124,14 @@ def select(
     """Decide on every volume, given each node's volumes and bind sources or why it did not list them."""
     selection = Selection()
     entries = volume_entries(state)
+    mounted = uses.of_services(state, state.services)
+    written = {key for key, found in mounted.items() if any(use.mount.holds_data for use in found)}
     needed = _needed(state).union(run.keys if run and run.is_of_replaced_data else ())
+    wanted = needed.union(uses.unrecorded(state, mounted))
     for node_id, listing in sorted(listings.items()):
         if isinstance(listing, str):
             known = {key: entry for key, entry in entries.items() if key[1] == node_id}
-            expected = [*_expected_on(state, node_id, known), *(key for key in needed if key[1] == node_id)]
+            expected = [*_expected_on(state, node_id, known), *(key for key in wanted if key[1] == node_id)]
             selection.errors |= dict.fromkeys(expected, listing)
             selection.left_out |= {key: entry.left_out for key, entry in known.items() if entry.left_out}
             selection.excluded.update(key for key, entry in known.items() if entry.method == EXCLUDED)
@@ -124,17 +140,13 @@ def select(
             bound = bound_folders(state, run, node_id, listing)
             for volume in listing:
                 key = volume.name, node_id
-                if volume.name not in made_up and _holds_data(state, volume, node_id, key in needed):
-                    _add(selection, key, volume, is_bound=volume.name in bound)
+                if volume.name not in made_up and _holds_data(state, volume, node_id, key in wanted):
+                    _add(selection, key, volume, is_bound=volume.name in bound, is_data=key in written)
     seen = selection.volumes.keys() | selection.errors.keys() | selection.excluded
     selection.errors |= dict.fromkeys(needed - seen, MISSING)
     for record in filter(is_restoring, state.restoring_volumes()):
         selection.errors[record.name, record.node_id] = "it is being restored"
-    found = (*selection.volumes, *selection.errors, *selection.left_out)
-    names = excluded_names(state, {name for name, _ in found}, settings.exclude)
-    selection.excluded.update(key for key in found if key[0] in names)
-    selection.left_out = {key: one for key, one in selection.left_out.items() if key[0] not in names}
-    selection.errors = {key: one for key, one in selection.errors.items() if key not in selection.excluded}
+    _leave_out(selection, state, settings, mounted, is_replaced=bool(run and run.is_of_replaced_data))
     skipped = selection.excluded | selection.errors.keys()
     selection.volumes = {key: one for key, one in selection.volumes.items() if key not in skipped}
     if run is not None:
@@ -143,6 +155,39 @@ def select(
         state, selection.volumes, by_replica=run is not None and is_unasked(settings, run)
     )
     return selection
+
+
+def _leave_out(
+    selection: Selection,
+    state: ClusterState,
+    settings: SnapshotSettings,
+    mounted: Mapping[Key, list[uses.Use]],
+    *,
+    is_replaced: bool,
+) -> None:
+    """Name the mounts that are not read, also those that no node has listed."""
+    if is_replaced:
+        mounted = {}
+    scratch = uses.scratch_names(mounted)
+    written = {key: use.mount for key, own in mounted.items() for use in own if use.mount.is_written}
+    reasons: dict[Key, LeftOut] = {}
+    for key, mount in written.items():
+        if mount.is_path and storage.is_system_path(key[0]):
+            reasons[key] = "system"
+        elif key[0] in scratch:
+            reasons[key] = "scratch" if gate_is_open(state) else ""
+        elif mount.kind == "remote" and mount.source:
+            reasons[key] = "remote"
+    if gate_is_open(state):
+        unnamed = list(unnamed_data(state, mounted))
+        selection.errors |= dict.fromkeys(unnamed, LACKS["unnamed"])
+        selection.left_out |= dict.fromkeys(unnamed, "unnamed")
+    found = (*selection.volumes, *selection.errors, *selection.left_out, *written)
+    names = excluded_names(state, {name for name, _ in found}, settings.exclude, is_replaced=is_replaced)
+    selection.excluded.update(reasons, (key for key in found if key[0] in names))
+    selection.left_out = {key: one for key, one in selection.left_out.items() if key[0] not in names}
+    selection.left_out |= reasons
+    selection.errors = {key: one for key, one in selection.errors.items() if key not in selection.excluded}
 
 
 def skip_rollbacks(selection: Selection, run: Snapshot, before: ClusterState, after: ClusterState) -> None:
@@ -168,12 +213,15 @@ def skip_rollbacks(selection: Selection, run: Snapshot, before: ClusterState, af
             selection.errors[key] = ROLLING_BACK
 
 
-def _add(selection: Selection, key: Key, volume: LocalVolume, *, is_bound: bool) -> None:
+def _add(selection: Selection, key: Key, volume: LocalVolume, *, is_bound: bool, is_data: bool) -> None:
     if is_excluded(volume.labels):
         selection.excluded.add(key)
     elif reason := _left_out(volume, is_bound=is_bound):
-        selection.excluded.add(key)
         selection.left_out[key] = reason
+        if reason == "size" or (reason == "device" and is_data):
+            selection.errors[key] = LACKS[reason]
+        else:
+            selection.excluded.add(key)
     elif not is_volume_directory(volume_directory("cluster", key[1], volume.name)):
         selection.errors[key] = "its name is not one that the Engine's local driver allows"
     elif not volume.on_disk:
@@ -185,13 +233,13 @@ def _add(selection: Selection, key: Key, volume: LocalVolume, *, is_bound: bool)
 
 
 def _left_out(volume: LocalVolume, *, is_bound: bool) -> LeftOut:
-    if is_path(volume.name) and not volume.on_disk:
-        return "system"
-    if is_path(volume.name) or (is_bound and volume.on_disk):
-        return "size" if (volume.size or 0) > storage.MAX_BIND_BYTES else ""
     if not storage.is_node_local(volume.driver, volume.options):
         return "remote"
-    return "device" if "device" in volume.options else ""
+    if not (is_path(volume.name) or is_bound):
+        return "device" if "device" in volume.options else ""
+    if not volume.on_disk:
+        return "system"
+    return "size" if (volume.size or 0) > storage.MAX_BIND_BYTES else ""
 
 
 def _holds_data(state: ClusterState, volume: LocalVolume, node_id: str, is_needed: bool) -> bool:
@@ -219,7 +267,7 @@ def _expected_on(state: ClusterState, node_id: str, entries: Mapping[Key, Volume
     """Return the volumes with current data that a node that does not answer is known to have."""
     known = {key for key, entry in entries.items() if not entry.retired and not is_path(entry.name)}
     for record in state.volumes_on(node_id):
-        is_elsewhere = not is_local(record) or folders.is_out_of_reach(state, record)
+        is_elsewhere = not is_local(record) or folders.is_out_of_reach(record)
         if record.moved_to or (record.left_by and not record.users) or is_elsewhere:
             known.discard((record.name, node_id))
         elif record.users or record.unclaimed:
@@ -260,9 +308,10 @@ def users_of(state: ClusterState, keys: Iterable[Key]) -> set[str]:
     return {user.service for record in records for user in record.users}
 
 
-def postpone(selection: Selection, recent: Set[Key]) -> None:
-    """Take out the groups that have only `recent` volumes."""
-    for group in [one for one in selection.groups if recent >= set(keys_of(one))]:
+def postpone(selection: Selection, resting: set[Key], busy: Set[Key]) -> None:
+    """Take out the groups that have only volumes that are `resting`, or that another snapshot is reading."""
+    selection.resting = resting
+    for group in [one for one in selection.groups if resting | busy >= set(keys_of(one))]:
         selection.groups.remove(group)
         selection.postponed.update(keys_of(group))
     selection.volumes = {key: one for key, one in selection.volumes.items() if key not in selection.postponed}

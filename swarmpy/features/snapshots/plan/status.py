@@ -107,13 +107,16 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
 def accepts_partial(state: ClusterState) -> bool:
     """Return whether the volumes that the latest snapshot lacks are left to their own problems.
 
-    They are in the built-in repository, and in any other if their nodes are down.
+    They are in the built-in repository. In any other, they are if their nodes are down, or if no snapshot can
+    be complete because some data is never read.
     """
     settings, stored = settings_of(state), latest_stored(state)
     if settings is None or settings.repository.is_built_in:
         return True
     if stored is None:
         return False
+    if not stored.errors or any(one.error and one.left_out for one in stored.volumes):
+        return True
     nodes = [state.nodes.get(one.node_id) for one in stored.volumes if one.error]
     return bool(nodes) and all(node and not is_reachable(node) for node in nodes)
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan.manifest import Results
+from swarmpy.features.snapshots.plan.scopes import mounts_of
 from swarmpy.features.snapshots.plan.selection import Selection
 from swarmpy.model.ids import derive_id
 from swarmpy.model.labels.snapshots import is_excluded
@@ -81,6 +82,8 @@ def concluded(state: ClusterState, run: Snapshot, results: Results, written: Sna
             result = replace(entry, size=results.selection.sizes.get(key, entry.size))
         volumes.append(result)
     if written is not None:
+        left_out = results.selection.excluded & mounts_of(state, run)
+        volumes += (replace(listed[key], taken_at=0, restic_id="") for key in sorted(left_out))
         return replace(written, volumes=tuple(volumes))
     return replace(
         run, state="failed" if errors else "complete", errors=tuple(errors), volumes=tuple(volumes)

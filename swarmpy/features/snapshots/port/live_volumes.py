@@ -20,6 +20,10 @@ class FreezeTimeoutError(VolumeError):
     """The last changes could not be copied within the freeze's time limit."""
 
 
+class NoRoomError(VolumeError):
+    """A local copy does not fit on its disk."""
+
+
 @dataclass(frozen=True, slots=True)
 class Writer:
     """A running container and the volumes that it mounts read-write. Only a task has a `service_id`."""
@@ -67,7 +71,10 @@ class Binds(Protocol):
     """The sources of bind mounts, as volumes named by their path. Raises `VolumeError` or `EngineError`."""
 
     async def find(self, path: str, *, measure: bool) -> LocalVolume | None:
-        """Describe a file or directory. A system folder, the Engine's or the daemon's is not `on_disk`."""
+        """Describe a source. A socket, a system folder, the Engine's or the daemon's is not `on_disk`.
+
+        With `measure`, it has its size, or else the type of its network file system as an option.
+        """
 
     def attached(self, path: str) -> AbstractAsyncContextManager[LocalVolume]:
         """Let `LiveVolumes` read the source during the block, without the mounts below it."""
@@ -132,6 +139,9 @@ class LiveVolumes(Protocol):
 
     async def update_copy(self, volume: LocalVolume, progress: Callable[[int], None]) -> None:
         """Bring the volume's copy close to the volume, reporting the bytes done. It goes with the volume."""
+
+    def revisiting(self, volume: LocalVolume) -> AbstractAsyncContextManager[None]:
+        """Make restic read again, in its next run, what may change unnoticed while the block reads it."""
 
     def freeze(
         self, volumes: Sequence[LocalVolume], writers: Sequence[Writer], limit: float

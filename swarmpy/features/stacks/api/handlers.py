@@ -1,7 +1,6 @@
 """`/swarmpy/v1/stacks`: validate and deploy all objects of a stack in one request."""
 
 import asyncio
-import posixpath
 from functools import partial
 from typing import Annotated, Any, Literal
 
@@ -25,7 +24,6 @@ from swarmpy.features.stacks.plan.deploy.model import render_step
 from swarmpy.features.stacks.plan.settings import defaults, deployment, stored
 from swarmpy.features.stacks.plan.settings.report import choice_items
 from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files, with_layer_databases
-from swarmpy.model.bundles import is_plain_path
 from swarmpy.model.commands import ChooseOverride, CreateNetwork, RecordComposeReading
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import OverrideChoice, Release
@@ -56,7 +54,6 @@ MAX_BUILDS = 1000
 MAX_VARIABLES = 1000
 """A release records the names of its variables only if there are at most this many, and none is too long."""
 MAX_VARIABLE_LENGTH = 200
-MAX_FOLDERS, MAX_FOLDER_LENGTH = 100, 500
 
 
 class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
@@ -77,6 +74,7 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     message: Annotated[str, msgspec.Meta(max_length=MAX_MESSAGE_LENGTH)] = ""
     commit: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,64}\Z")] = ""
     dirty: bool = False
+    project: Annotated[str, msgspec.Meta(max_length=4096)] = ""
     variables: frozenset[str] | None = None
     warnings: frozenset[Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{12}\Z")]] = frozenset()
     """The keys of the client's own warnings."""
@@ -270,7 +268,7 @@ class StacksApi:
             atomic=params.atomic,
             variables=_variables(params),
             warnings=_warning_keys(state, params, steps),
-            project_folders=_project_folders(params),
+            project=params.project if gate_is_open(state) else "",
             settings=stack.settings,
         )
         return await apply_as_release(self._context, state, release, steps, applied)
@@ -281,12 +279,6 @@ def _variables(params: _DeployBody) -> tuple[str, ...] | None:
     if names is None or len(names) > MAX_VARIABLES or any(len(name) > MAX_VARIABLE_LENGTH for name in names):
         return None
     return tuple(sorted(names))
-
-
-def _project_folders(params: _DeployBody) -> tuple[str, ...]:
-    inside = (path for path, bind in params.binds.items() if is_plain_path(bind.project_path))
-    paths = {posixpath.normpath(path) for path in inside if len(path) <= MAX_FOLDER_LENGTH}
-    return tuple(sorted(paths)[:MAX_FOLDERS])
 
 
 def _warning_keys(state: ClusterState, params: _DeployBody, steps: list[stacks.Step]) -> tuple[str, ...]:

@@ -381,6 +381,7 @@ def _request(
     """Return the request's body. It shares the specs with `stack`."""
     return {
         **describe_stack(project, name, stack),
+        "Project": str(project.directory),
         "RegistryAuth": auth,
         **_route_fields(parsed),
         "PruneFiles": parsed.get_bool("prune"),

@@ -8,7 +8,6 @@ from swarmpy.model.commands import (
     RecordVolume,
     ReleaseVolume,
     ReportBindSources,
-    ReportFolders,
     ReportSurvey,
     Result,
 )
@@ -20,7 +19,7 @@ from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volume_lifecycle.holds import end_hold
 from swarmpy.plan.volume_lifecycle.moves import check_move, volumes_moving_with
-from swarmpy.plan.volumes import binds, folders, replicas, survey
+from swarmpy.plan.volumes import binds, replicas, survey
 from swarmpy.plan.volumes.affinity import has_one_replica, shared_by
 from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
 from swarmpy.plan.volumes.mounts import (
@@ -64,10 +63,6 @@ def _admit_survey(_now: int, state: ClusterState, command: ReportSurvey) -> Admi
 
 def _admit_bind_survey(_now: int, state: ClusterState, command: ReportBindSources) -> Admitted:
     return binds.admit(state, command), Result()
-
-
-def _admit_folders(now: int, state: ClusterState, command: ReportFolders) -> Admitted:
-    return folders.admit(now, state, command), Result()
 
 
 def _hold(now: int, state: ClusterState, command: HoldVolume) -> list[Change]:
@@ -268,5 +263,4 @@ COMMANDS = (
     Declaration(ForgetVolume, _admit_forget, Permission.OWN_VOLUME, audit=ROUTINE),
     Declaration(ReportSurvey, _admit_survey, audit=ROUTINE),
     Declaration(ReportBindSources, _admit_bind_survey, audit=ROUTINE),
-    Declaration(ReportFolders, _admit_folders, audit=ROUTINE),
 )

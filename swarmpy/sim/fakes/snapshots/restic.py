@@ -245,6 +245,10 @@ class SimLiveVolumes:
         """Do nothing, as above."""
         return self.reserving([volume])
 
+    def revisiting(self, volume: LocalVolume) -> AbstractAsyncContextManager[None]:
+        """Do nothing: the simulated restic skips no file."""
+        return self.reserving([volume])
+
     async def update_copy(self, volume: LocalVolume, _progress: Callable[[int], None] | None = None) -> None:
         """See `LiveVolumes.update_copy`."""
         content = self._storage.disk_of(volume.name).get(volume.name, b"")

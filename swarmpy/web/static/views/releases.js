@@ -26,7 +26,12 @@ import { status } from "./snapshots.js";
 const INTERVAL = 3000;
 const BUILD_INTERVAL = 1000;
 const PAGE_SIZE = 20;
-const REASONS = { request: "On request", replaced: "Data that was replaced", removed: "Data that was removed" };
+const REASONS = {
+  request: "On request",
+  release: "One service's checkpoint",
+  replaced: "Data that was replaced",
+  removed: "Data that was removed",
+};
 const TONES = { running: "busy", succeeded: "ok", failed: "bad", superseded: "idle" };
 const ACTIONS = { create: "added", update: "changed", remove: "removed", keep: "unchanged", leave: "stays" };
 

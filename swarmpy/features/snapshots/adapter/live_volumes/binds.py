@@ -14,6 +14,7 @@ from pathlib import Path
 
 from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.linux.bind_sources import PLACEHOLDERS
+from swarmpy.adapters.linux.file_systems import file_system_type
 from swarmpy.adapters.volumes import files
 from swarmpy.adapters.volumes.engine import STAGING_LABEL, create_volume, volume_errors
 from swarmpy.features.snapshots.adapter.live_volumes import mirror, views
@@ -47,7 +48,12 @@ class HostBinds:
         real, is_allowed = await self._resolve(path)
         is_file = await asyncio.to_thread(os.path.isfile, real)
         if not is_file and not await asyncio.to_thread(os.path.isdir, real):
-            return None
+            exists = await asyncio.to_thread(os.path.exists, real)  # as a socket or a device
+            return LocalVolume(name=path, on_disk=False) if exists else None
+        with volume_errors(f"read {real}"):
+            file_system = await asyncio.to_thread(file_system_type, Path(real))
+        if measure and storage.is_network(file_system):
+            return LocalVolume(name=path, options={"type": file_system})
         labels = {REAL_PATH_LABEL: real} | ({FILE_LABEL: ""} if is_file else {})
         size = await self._size(real) if measure and is_allowed else None
         with volume_errors(f"read {real}"):

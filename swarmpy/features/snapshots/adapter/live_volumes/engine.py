@@ -14,6 +14,7 @@ import re
 import shutil
 import signal
 import sys
+import time
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -32,6 +33,7 @@ from swarmpy.features.snapshots.port.live_volumes import (
     DisturbedError,
     Freeze,
     FreezeTimeoutError,
+    NoRoomError,
     Writer,
 )
 from swarmpy.model import storage
@@ -111,8 +113,8 @@ async def _result(process: Process) -> str:
 
 
 def _copy_error(reason: str) -> VolumeError:
-    advice = f"; free some, {_INSTEAD}" if "space" in reason else ""
-    return VolumeError(f"cannot make a local copy of the volume: {reason}{advice}")
+    text = f"cannot make a local copy of the volume: {reason}"
+    return NoRoomError(f"{text}; free some, {_INSTEAD}") if "space" in reason else VolumeError(text)
 
 
 async def _read_line(process: Process) -> bytes:
@@ -380,6 +382,20 @@ class EngineLiveVolumes:
         except VolumeError:
             await self.remove_copy(volume)
             raise
+
+    @asynccontextmanager
+    async def revisiting(self, volume: LocalVolume) -> AsyncIterator[None]:
+        """Give a new ctime to the files that were not settled during the block.
+
+        restic skips a file whose times it knows. A write leaves these as they are if it follows another
+        closely, or goes to a mapped page that is dirty already.
+        """
+        since = time.time()
+        await asyncio.sleep(mirror.SETTLE_TIME)
+        await files.flush(Path(volume.mountpoint))
+        yield
+        async with _mirror("touch", volume.mountpoint, str(since)) as process:
+            await _result(process)
 
     @asynccontextmanager
     async def freeze(

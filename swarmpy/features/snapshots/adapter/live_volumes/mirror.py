@@ -35,6 +35,7 @@ RACES = {errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENODATA, errno.EINVAL}
 """The errors when a name is removed or replaced while it is read."""
 _WRITE_AND_WAIT = 7
 _PUNCH_HOLE_KEEP_SIZE = 3
+_TIME_NOW, _TIME_OMIT, _NO_FOLLOW = (1 << 30) - 1, (1 << 30) - 2, 0x100
 _ZERO_PAGE = bytes(PAGE_BYTES)
 DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -425,3 +426,16 @@ def fingerprint(source: Path, quiet: float, limit: int = sys.maxsize) -> str:
 
     with opened(str(source), DIRECTORY) as root:
         return digest.hexdigest() if (not quiet or _tracks_mapped_writes(root)) and visit(root) else ""
+
+
+def touch_unsettled(source: Path, since: float) -> None:
+    """Set the atime, and so the ctime, of each file that may have been written to since a time."""
+    times = (ctypes.c_long * 4)(0, _TIME_NOW, 0, _TIME_OMIT)  # os.utime could put an old mtime back
+    with opened(str(source), DIRECTORY) as root:
+        oldest = since if _tracks_mapped_writes(root) else 0
+        for _, _, names, directory in os.fwalk(dir_fd=root):
+            for name in names:
+                with suppress(FileNotFoundError, PermissionError):  # the latter if it is immutable
+                    is_recent = os.lstat(name, dir_fd=directory).st_ctime >= oldest
+                    if is_recent and _libc.utimensat(directory, os.fsencode(name), times, _NO_FOLLOW):
+                        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

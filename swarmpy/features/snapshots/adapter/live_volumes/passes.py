@@ -3,6 +3,7 @@
 update SOURCE TARGET ...     one pass while the writers run; prints the bytes done so far
 finish SOURCE TARGET ...     prepares the last pass, prints a line, waits for one, and makes that pass
 fingerprint SOURCE SECONDS   prints nothing unless SOURCE has been unchanged for SECONDS
+touch SOURCE TIME            gives a new ctime to the files that have changed since TIME
 """
 
 import ctypes
@@ -16,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import override
 
-from swarmpy.features.snapshots.adapter.live_volumes import mirror
+from swarmpy.features.snapshots.adapter.live_volumes import mirror, views
 from swarmpy.features.snapshots.adapter.live_volumes.changes import Watch
 
 CHANGED = 75
@@ -198,6 +199,10 @@ def _finish(passes: list[LastPass]) -> bool:
 def _run(action: str, arguments: tuple[str, ...]) -> None:
     if action == "fingerprint":
         print(mirror.fingerprint(Path(arguments[0]), float(arguments[1])))  # noqa: T201  the result
+        return
+    if action == "touch":
+        views.make_writable(Path(arguments[0]))
+        mirror.touch_unsettled(Path(arguments[0]), float(arguments[1]))
         return
     pairs = list(zip(map(Path, arguments[::2]), map(Path, arguments[1::2]), strict=True))
     mirrors: list[mirror.Mirror] = []

@@ -41,6 +41,14 @@ def detach(view: Path) -> None:
     _libc.umount2(bytes(view), _DETACH)
 
 
+def make_writable(data: Path) -> None:
+    """Let this process alone write through the view whose entry `data` is, if it is one."""
+    for target in (data, data / FILE):
+        if target.exists() and os.statvfs(target).f_flag & os.ST_RDONLY:
+            confine.unshare_mounts()
+            confine.mount("", str(target), confine.BIND | confine.REMOUNT)
+
+
 def main(staged: str, source: str) -> None:
     """Make `source` equal to the directory `staged`, in place. A mount point could not be renamed."""
     view = Path(staged).with_name("view")
