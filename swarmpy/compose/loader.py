@@ -72,7 +72,6 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
     defined = model.get("services", {})
     needed = single_run.activate(defined, run) if run else []
     model["services"] = _select_services(model, profiles, environ, context)
-    inactive = [service for key, service in defined.items() if key not in model["services"]]
     if env_files and interpolate:
         precedence.warn_of_overruled(context, from_files)
         precedence.warn_of_unread(context)
@@ -83,7 +82,7 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
         context.unresolved,
         context.directory,
         context.project_name.used,
-        inactive,
+        [service for key, service in defined.items() if key not in model["services"]],
         [key for key in defined if key not in model["services"]],
         context.uses,
         context.env_files,

@@ -16,7 +16,8 @@ def name_of(path: str) -> str:
 
 def parse_name(text: str) -> str:
     """Return one of the label's names. Raises ValueError."""
-    if not _NAME.fullmatch(name := name_of(text)) or "/" in text:
+    name = name_of(text)
+    if not _NAME.fullmatch(name) or "/" in text:
         raise ValueError("give the name of a file, without its folder")
     return name
 
