@@ -17,7 +17,6 @@ from swarmpy.agent.devices import DeviceGrants
 from swarmpy.agent.foreign_writers import ForeignWriters
 from swarmpy.agent.health import NodeHealth
 from swarmpy.agent.host_monitor import HostMonitor
-from swarmpy.agent.image_volumes import ImageVolumeStreams
 from swarmpy.agent.layer_databases import DatabaseSearch
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.logs import LogSender
@@ -106,7 +105,6 @@ class Agent:
         self._foreign = ForeignWriters(ports.volumes, node.cluster_id, self._describe_parts)
         self._parts = [*(part for create in parts if (part := create(context))), self._foreign]
         self._network.proxy = next(filter(None, (part.task_proxy() for part in self._parts)), None)
-        self._databases = ports.task_access and DatabaseSearch(ports.task_access, ports.mounts)
         self._worker = self._make_worker(state, trigger)
         self._volumes = VolumeStreams(ports.volumes, ports.engine, ports.clock)
         self._streams = StreamServer(ports.transport, self._handlers(ports.task_access, ports.bind_sources))
@@ -171,7 +169,6 @@ class Agent:
             devices=self._devices,
             volumes=ports.volumes,
             hooks=self._parts,
-            find_databases=self._databases.find if self._databases else None,
         )
 
     @property
@@ -373,12 +370,10 @@ class Agent:
         handlers = [
             *UsageStreams(self._ports.engine, self._worker.container_of).handlers(),
             *self._worker.activity.handlers(),
-            *ImageVolumeStreams(self._ports.engine, self._worker.container_of).handlers(),
+            DatabaseSearch(access, self._ports.mounts, self._worker.container_of).handler(),
             *self._volumes.handlers(),
             handle(PREPARE, self._prepare_image),
         ]
-        if self._databases:
-            handlers += self._databases.handlers(self._worker.container_of)
         if bind_sources:
             handlers += BindSourceStreams(bind_sources).handlers()
         if access:

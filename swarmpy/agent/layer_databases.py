@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 
-from swarmpy.model.streams.image_volumes import DATABASES, Reply, Request
+from swarmpy.model.streams.layer_databases import SEARCH, Reply, Request
 from swarmpy.plan.agent.tasks.model import Container
 from swarmpy.ports import EngineError, TaskMounts
 from swarmpy.ports.task_access import TaskAccess
@@ -14,47 +14,42 @@ from swarmpy.streams.task_group import TaskGroup
 
 logger = logging.getLogger(__name__)
 
-SEARCH_TIMEOUT = 60.0
-"""Seconds for one container, which cannot be removed meanwhile."""
-REPLY_TIMEOUT = 8.0
-"""Seconds after which a manager gets what has been found. Its call times out a little later."""
+REPLY_TIMEOUT = 25.0
+"""Seconds after which a manager gets what has been found. One slow container must not hide the others."""
 
 
 class DatabaseSearch:
-    """Searches containers for the worker, and for a manager that plans a deployment."""
+    """Searches containers for a manager that plans a release. `container_of` finds a task's container."""
 
-    def __init__(self, access: TaskAccess, mounts: TaskMounts) -> None:
+    def __init__(
+        self, access: TaskAccess | None, mounts: TaskMounts, container_of: Callable[[str], Container | None]
+    ) -> None:
         self._access = access
         self._mounts = mounts
+        self._container_of = container_of
 
-    def handlers(self, container_of: Callable[[str], Container | None]) -> list[Handler]:
-        """Return the handlers of the calls that it serves. `container_of` finds a task's container."""
+    def handler(self) -> Handler:
+        """Return the handler of the call that it serves."""
+        return answer(SEARCH, self._search)
 
-        async def search(request: Request) -> Reply:
-            found = {}
+    async def _search(self, request: Request) -> Reply:
+        found: dict[str, tuple[str, ...]] = {}
 
-            async def add(task: str) -> None:
-                if container := container_of(task):
-                    found[task] = await self.find(container.first_task_id, container.id)
+        async def add(task: str) -> None:
+            try:
+                found[task] = await self._find(self._container_of(task))
+            except (EngineError, OSError) as error:
+                logger.info("cannot search a container for databases: task=%s error=%r", task, error)
 
-            with suppress(TimeoutError):  # one slow container must not hide what the others have
-                async with asyncio.timeout(REPLY_TIMEOUT), TaskGroup() as group:
-                    for task in request.tasks:
-                        group.create_task(add(task))
-            return Reply(tasks=found)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(REPLY_TIMEOUT), TaskGroup() as group:
+                for task in request.tasks:
+                    group.create_task(add(task))
+        return Reply(tasks=found)
 
-        return [answer(DATABASES, search)]
-
-    async def find(self, task_id: str, container_id: str) -> tuple[str, ...]:
-        """Return the databases' paths. They serve only for a warning, so a failure is just logged.
-
-        `task_id` is that of the task for which the container was created.
-        """
-        try:
-            async with asyncio.timeout(SEARCH_TIMEOUT):
-                sources = await self._access.stopped_bind_sources(container_id)
-                with self._mounts.placeholders(task_id, sources):
-                    return await self._access.layer_databases(container_id)
-        except (EngineError, OSError) as error:
-            logger.info("cannot search a container for databases: task=%s error=%r", task_id, error)
+    async def _find(self, container: Container | None) -> tuple[str, ...]:
+        if container is None or self._access is None:
             return ()
+        sources = await self._access.stopped_bind_sources(container.id)
+        with self._mounts.placeholders(container.first_task_id, sources):
+            return await self._access.layer_databases(container.id)

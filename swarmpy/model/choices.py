@@ -39,6 +39,21 @@ def absolute_path(text: str) -> str:
     return posixpath.normpath(f"/{text.lstrip('/')}")
 
 
+def _folder(text: str) -> str:
+    path = absolute_path(text)
+    if path == "/" or "{{" in path:
+        raise ValueError("it must be a folder below /, without a template")
+    return path
+
+
+KEEP = ChoiceKind(
+    name="keep",
+    scope="service",
+    effect="the folder {} is a volume, which the next task gets with its content",
+    parse=_folder,
+    for_deployers=True,
+    is_inherited=False,
+)
 SCRATCH = ChoiceKind(
     name="scratch",
     scope="service",
@@ -115,6 +130,7 @@ KINDS = {
     kind.name: kind
     for kind in (
         # One on each line.
+        KEEP,
         SCRATCH,
         PUBLIC_FILE,
         CLOSED_PORTS,

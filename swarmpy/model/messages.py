@@ -103,6 +103,8 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether a failed `post_start` hook fails it. Otherwise it runs with a warning."""
     predecessors: tuple[str, ...] = ()
     """The IDs of the node's tasks whose container it takes over if it can, newest first."""
+    copied_from: str = ""
+    """The ID of the task from whose container it gets a folder; see plan/volumes/kept_folders.py."""
     reuse: Reuse | None = None
     """That of the stored status, for an agent that lost its local state."""
 

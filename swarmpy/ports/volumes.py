@@ -102,6 +102,11 @@ class Volumes(Protocol):
         have added, changed or deleted stays so. Without `removes`, a later call does the removals.
         """
 
+    async def copy_folder(self, name: str, files_of: ImagePath, container_id: str) -> None:
+        """Give a volume the files that another container has at its path, without those of its mounts.
+        A volume that has anything but the files of its own image stays as it is.
+        """
+
     async def kept_files(self, name: str, owner: str) -> tuple[str, ...]:
         """Return the paths within the volume of files that stayed although the last image changed them."""
 

@@ -231,12 +231,12 @@ def test_what_counts_as_written(volume, act, is_data):
     assert shipped.is_written(path) is is_data
 
 
-KEYS = ("app.key", "tls/a.pem", "secret_key", "app.crt", "app.key.pub")
+KEYS = ("app.key", "tls/a.pem", "secret.txt", "jwt_secret", "app.crt", "app.key.pub")
 
 
 def test_keys_stay_beside_data(volume):
-    one = dict.fromkeys((*KEYS, "same.pem", "gone/old.key", "code", "ca.crt"), "1")
-    two = dict.fromkeys((*KEYS, "new.key", "code", "ca.crt"), "2") | {"same.pem": "1"}
+    one = dict.fromkeys((*KEYS, "same.pem", "gone/old.key", "code", "ca.crt", "token.js"), "1")
+    two = dict.fromkeys((*KEYS, "new.key", "code", "ca.crt", "token.js"), "2") | {"same.pem": "1"}
     (volume.create(one) / "data").write_text("encrypted")
     kept = dict.fromkeys((*KEYS, "gone/old.key"), "1")
     for _ in range(2):

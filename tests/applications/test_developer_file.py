@@ -108,4 +108,4 @@ def test_data_survives_an_update_a_drain_and_the_removal_of_the_stack(
     assert_data_is_there()
 
     assert [line.split()[0] for line in first_states.splitlines()] == ["Running"] * 4
-    assert ["only its image declares a volume at /data, which is kept" in text for text in warnings] == [True]
+    assert not warnings

@@ -1,6 +1,7 @@
 """Data in an image's `VOLUME` or in a container's own layer, on real Engines."""
 
 import json
+import re
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -85,23 +86,28 @@ def test_new_image_replaces_only_the_files_that_no_task_has_changed(cluster: Clu
             cluster.swarmpy("volume", "rm", "--force", "--node", node, name)
 
 
-@pytest.mark.parametrize(("replicas", "order"), [(2, "stop-first"), (1, "start-first")])
-def test_only_the_written_volume_of_a_task_outlasts_its_container(
-    cluster: Cluster, replicas: int, order: str
-) -> None:
-    image = build(cluster, "site:1", SITE.format(1))
-    before = volumes(cluster, "w1")
-    flags = ("--replicas", str(replicas), "--update-order", order, "--constraint", "node.hostname==w1")
-    cluster.create("many", *flags, image=image)
-    cluster.wait_running("many", replicas)
-    shell(cluster, f"many.{replicas}", "echo mine >/state/file")
+def test_each_replica_keeps_its_volume_and_start_first_gets_a_new_one(cluster: Cluster) -> None:
+    def content() -> list[list[str]]:
+        return [shell(cluster, f"many.{slot}", "cat /state/* 2>/dev/null; cat /site/code") for slot in (1, 2)]
+
+    one, two = (build(cluster, f"site:{number}", SITE.format(number)) for number in (1, 2))
+    before = {node: volumes(cluster, node) for node in cluster.nodes()}
+    cluster.swarmpy("service", "create", "-q", "--name", "many", "--replicas", "2", *QUICK, one)
+    for slot in (1, 2):
+        shell(cluster, f"many.{slot}", f"echo slot{slot} >/state/file")
+    wait_until(lambda: cluster.swarmpy("volume", "ls").stdout.count("many.") == 2, 30, "both are kept")
+    cluster.swarmpy("service", "update", "-q", "--image", two, "many")
+    assert content() == [["slot1", "2"], ["slot2", "2"]]
+    said = cluster.swarmpy("service", "update", "-q", "--update-order", "start-first", "--image", one, "many")
+    assert "start without the data in /state," in said.stderr
+    assert content() == [["1"], ["1"]]
+
     cluster.swarmpy("service", "rm", "many")
     wait_removed(cluster, "many")
-    wait_until(lambda: len(volumes(cluster, "w1") - before) == 1, 20, "only the written volume is left")
-    [name] = volumes(cluster, "w1") - before
-    assert cluster.exec_on("w1", "cat", f"{mountpoint(cluster, 'w1', name)}/file").stdout == "mine\n"
-    assert expiry(cluster, "w1", name)
-    cluster.swarmpy("volume", "rm", "--force", "--node", "w1", name)
+    left = [(node, name) for node, old in before.items() for name in volumes(cluster, node) - old]
+    assert [expiry(cluster, node, name) for node, name in left] == [0, 0]
+    for node, name in left:
+        cluster.swarmpy("volume", "rm", "--force", "--node", node, name)
 
 
 def test_only_a_database_without_a_mount_for_its_data_is_warned_of(cluster: Cluster) -> None:
@@ -116,48 +122,56 @@ def test_only_a_database_without_a_mount_for_its_data_is_warned_of(cluster: Clus
     assert "configdb" not in said + status
 
 
-def test_release_names_a_sqlite_file_outside_the_mounts(cluster: Cluster, tmp_path: Path) -> None:
-    def deploy(version: int) -> str:
+def test_release_stops_for_a_sqlite_database_outside_the_mounts(cluster: Cluster, tmp_path: Path) -> None:
+    def deploy(version: int, *flags: str) -> str:
+        """Return the error, or ""."""
         service = {
-            "image": "registry:5000/sleeper",
+            "image": images[version % 2],
             "environment": {"VERSION": str(version)},
-            "volumes": ["data:/db"],
-            "secrets": ["key"],
+            "volumes": ["data:/app/uploads"],
+            "secrets": [{"source": "key", "target": "/app/key"}],
             "deploy": {"update_config": {"monitor": "1s"}},
         }
         stack = {"services": {"app": service}, "volumes": {"data": {}}, "secrets": {"key": {"file": "key"}}}
-        (tmp_path / "compose.yaml").write_text(json.dumps(stack))
-        return cluster.swarmpy("stack", "deploy", "-c", str(tmp_path / "compose.yaml"), "notes").stderr
+        (file := tmp_path / "compose.yaml").write_text(json.dumps(stack))
+        result = cluster.swarmpy("stack", "deploy", *flags, "-c", str(file), "notes", check=False)
+        return result.stderr if result.returncode else ""
 
-    def write(*paths: str) -> str:
-        shell(cluster, "notes_app", "mkdir -p /app/db /tmp; echo text >/app/other.db")
-        for path in paths:
-            cluster.swarmpy("cp", str(database), f"notes_app:{path}")
-        [task] = cluster.tasks("notes_app")
-        return task["ID"]
+    def choose(said: str, kind: str) -> None:
+        cluster.swarmpy("set", *re.search(f"'swarmpy set (\\S+) ({kind}=.*?)'", said).groups())
 
     (tmp_path / "key").write_text("secret")
-    with closing(sqlite3.connect(database := tmp_path / "original")) as connection:
-        connection.execute("create table notes (text)")
-    deploy(1)
-    write("/db/app.db", "/tmp/scratch.db")
-    assert "SQLite" not in deploy(2)
+    (context := cluster.lab.folder / "image").mkdir(exist_ok=True)
+    with closing(sqlite3.connect(context / "seed.db")) as connection:
+        connection.execute("create table if not exists notes (text)")
+    steps = "COPY seed.db /seed.db\nRUN mkdir -p /app /tmp /root/.cache /index && echo {} >/app/code"
+    images = [build(cluster, f"notes:{number}", steps.format(number)) for number in (0, 1)]
+    assert deploy(1) == ""
+    caches = "for to in /tmp /root/.cache /app/uploads; do cp /seed.db $to; done; echo text >/app/other.db"
+    shell(cluster, "notes_app", f"chown 7 /seed.db; {caches}")
+    assert deploy(2) == ""
 
-    old = write("/app/db/notes")
+    shell(cluster, "notes_app", "cp /seed.db /app/notes; chown 7 /app/notes; cp /seed.db /index/words")
+    running = cluster.tasks("notes_app")
     said = deploy(3)
-    assert said.count("SQLite database /app/db/notes, ") == 1, said
-    assert "add the mount VOLUME:/app/db " in said
-    source = said.partition("'swarmpy cp ")[2].split()[0]
-    assert old in source
-    cluster.swarmpy("cp", source, str(tmp_path / "fetched"))
-    assert (tmp_path / "fetched/notes").read_bytes() == database.read_bytes()
-    wait_until(lambda: "VOLUME:/app/db" in cluster.swarmpy("status").stdout, 15, "status lists the risk")
+    assert "SQLite database /app/notes " in said
+    assert deploy(3, "--plan")
+    assert [task["ID"] for task in cluster.tasks("notes_app")] == [task["ID"] for task in running]
+    choose(said, "keep")
+    choose(deploy(3), "scratch")
+    shell(cluster, "notes_app", "echo late >/app/last")
+    check = "cmp /seed.db /app/notes && stat -c %u /app/notes; cat /app/last /app/code; ls /index"
+    assert deploy(3) == ""
+    assert shell(cluster, "notes_app", check) == ["7", "late", "1"]
+    shell(cluster, "notes_app", "mkdir /new; cp /seed.db /new")
+    cluster.swarmpy("stack", "rollback", "notes")
+    assert shell(cluster, "notes_app", check) == ["7", "late", "0"]
 
-    write("/app/db/again.db")
-    cluster.swarmpy("service", "update", "--force", "notes_app")
-    wait_until(
-        lambda: "/app/db/again.db" in cluster.swarmpy("status").stdout, 15, "status names the new file"
-    )
+    node = running[0]["Node"]
+    [name] = (one for one in volumes(cluster, node) if one.startswith("notes_app.1.app-"))
+    hidden = cluster.exec_on(node, "sh", "-c", f"cd {mountpoint(cluster, node, name)}; cat key; ls uploads")
+    assert hidden.stdout == ""
     cluster.swarmpy("stack", "rm", "notes")
     wait_removed(cluster, "notes_app")
-    cluster.swarmpy("volume", "rm", "--force", "notes_data")
+    cluster.swarmpy("set", "--rm", "notes_app", "keep", "scratch")
+    cluster.swarmpy("volume", "rm", "--force", "notes_data", name)

@@ -32,8 +32,7 @@ def test_service_answers_throughout_and_pushed_images_return(pair: Cluster, tmp_
     first = push(pair, tmp_path, "app", "FROM web:1\nLABEL build=1\n")
     tool = push(pair, tmp_path, "tool", "FROM sleeper\nVOLUME /state\n")
     pair.create("app", *ON_WORKER, "-p", "8080:80", image="app")
-    created = pair.swarmpy("service", "create", "--name", "tool", *ON_WORKER, "tool")
-    assert "service tool: only its image declares a volume at /state" in created.stderr
+    pair.swarmpy("service", "create", "--name", "tool", *ON_WORKER, "tool")
     pair.create("local", "--constraint", "node.hostname==m1", "--update-monitor", "1ms", "-p", "8081:80")
     pair.wait_running("app", 1)
     pair.swarmpy("backup", *key, backup)

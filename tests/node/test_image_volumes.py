@@ -1,14 +1,10 @@
-"""Volumes that only an image declares: decoding them, and asking whole nodes for them in virtual time."""
+"""Volumes that only an image declares: decoding them, and their expiry on a whole node in virtual time."""
 
 import asyncio
 
-import pytest
-
 from swarmpy.adapters.docker.decoding import container_from_inspect
 from swarmpy.agent import volumes
-from swarmpy.api.volumes import image_volumes
 from swarmpy.model.streams.volumes import Mark
-from tests.node.usage_harness import Sampled
 from tests.node.volume_harness import Database
 
 
@@ -20,25 +16,6 @@ def test_requested_mounts_are_not_image_volumes() -> None:
         "Mounts": [{"Type": kind, "Destination": path} for path, kind in mounts.items()],
     }
     assert container_from_inspect(inspected).image_volumes == ("/data",)
-
-
-@pytest.mark.parametrize("fault", ["kill", "hang", "crash"])
-def test_nodes_report_their_tasks_volumes_and_a_failed_node_reports_nothing(fault: str) -> None:
-    cluster = Sampled()
-
-    async def scenario() -> None:
-        await cluster.deploy()
-        for container in cluster.box("w1").dockerd.all_containers:
-            container.volumes = {"/data": "a" * 64}
-        machine, tasks = cluster.box("w2"), cluster.tasks
-        getattr(machine if fault == "kill" else machine.dockerd, fault)()
-        found = await cluster.on(
-            "m1", lambda: image_volumes.collect(cluster.control("m1"), cluster.state, tasks.values())
-        )
-        assert found.paths == {tasks["m1"].id: (), tasks["w1"].id: ("/data",)}
-        assert found.missing.keys() <= {tasks["w2"].node_id}
-
-    cluster.run(scenario)
 
 
 def test_only_a_volume_that_has_expired_and_has_no_container_is_removed(monkeypatch) -> None:

@@ -10,7 +10,7 @@ from enum import StrEnum
 
 from tests.oracle import images
 from tests.oracle.differences import Difference, Step
-from tests.oracle.projects import Json, Project, port_of, replicas
+from tests.oracle.projects import Json, Project, port_of
 from tests.oracle.sites import ComposeSite
 
 MAX_ROWS = 15
@@ -119,11 +119,6 @@ def _is_protection_that_compose_skips(found: Difference) -> bool:
     )
 
 
-def _is_volume_of_replicas(found: Difference) -> bool:
-    is_replaced = found.step in (Step.VARIABLE, Step.TAG, Step.BUILD)
-    return " /state/" in found.aspect and replicas(found.keys) > 1 and is_replaced
-
-
 def _owner(service: Json) -> str:
     """Return the service whose network namespace this one shares, or ""."""
     return service.get("network_mode", "").partition("service:")[2]
@@ -179,7 +174,7 @@ ROWS = (
     Row("`run` of a deployed service", Reason.DATA),
     Row("A database's port, `privileged`, devices and the Docker socket", Reason.DATA),
     Row("The owner and mode of a secret or config", Reason.CLUSTER, allows=_has_declared_mode),
-    Row("A volume of several replicas", Reason.CLUSTER, allows=_is_volume_of_replicas),
+    Row("A volume of several replicas", Reason.CLUSTER),
     Row("A key that is skipped or refused", Reason.CLUSTER),
 )
 """Generated projects do not reach the rows without a function."""

@@ -1,7 +1,5 @@
 """A planner harness whose tasks all run on its old nodes, after new ones have joined."""
 
-from swarmpy.model.streams.image_volumes import ImageVolumes
-from swarmpy.plan.rebalance import planner
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node
 from tests.plan.oracle import checked_planner
@@ -18,7 +16,3 @@ def cluster(*specs, old=("a",), new=("b",), history=5):
     stage.plan()
     stage.run_agents()
     return stage
-
-
-def no_image_volumes(state):
-    return ImageVolumes({task.id: () for task in planner.candidates(state, state.services)})

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.streams.image_volumes import ImageVolumes
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.pipeline import reconcile
@@ -19,17 +18,16 @@ from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.orchestrator.moves import starting, wait
-from tests.plan.rebalance_harness import cluster, no_image_volumes
+from tests.plan.rebalance_harness import cluster
 from tests.sim.selection import sample
 
 WEB = "service-web"
 
 
 def plans(stage, *keys):
-    volumes = no_image_volumes(stage.state)
     if not keys:
-        return planner.plan_all(stage.state, volumes)
-    return planner.plan_named(stage.state, [stage.state.services[key] for key in keys], volumes)
+        return planner.plan_all(stage.state)
+    return planner.plan_named(stage.state, [stage.state.services[key] for key in keys])
 
 
 def start(stage, *keys):
@@ -65,11 +63,11 @@ NFS = {"DriverConfig": {"Name": "local", "Options": {"type": "nfs"}}}
 # ---- planning
 
 
-def test_other_tasks_move_in_place_of_one_with_an_image_volume_or_without_a_report():
+def test_other_tasks_move_in_place_of_one_with_an_image_volume():
     stage = cluster(spec("web", replicas=4))
-    slots = {task.slot: task.id for task in stage.state.tasks}
-    volumes = ImageVolumes({slots[1]: (), slots[2]: (), slots[3]: ("/data",)})
-    [plan] = planner.plan_all(stage.state, volumes)
+    for task in (task for task in stage.state.tasks if task.slot > 2):
+        stage.put(Put(replace(task, status=replace(task.status, image_volumes=("/data",)))))
+    [plan] = planner.plan_all(stage.state)
     assert (sorted(move.slot for move in plan.moves), sorted(plan.staying)) == ([1, 2], [3, 4])
 
 

@@ -1,32 +1,35 @@
-"""Lists the files that a container has written, from the directories of its overlay file system."""
+"""Finds the SQLite databases that a container has written, in the directories of its overlay file system."""
 
 import os
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from itertools import islice
 
-from swarmpy.plan.agent.tasks.layer_databases import is_ignored
+from swarmpy.model.databases import SQLITE_HEADER
+from swarmpy.plan.agent.tasks.layer_databases import WAL_SUFFIX, database_of, is_ignored
 
-MAX_FILES = 20_000
-
-
-def written_files(upper: str, lowers: Sequence[str]) -> list[str]:
-    """Return the paths in the container of its new and changed files, except for caches. This blocks."""
-    files = islice(_regular_files(upper), MAX_FILES)
-    return [path for path, info in files if not _is_as_in_image(path, info, lowers)]
+_SMALLEST_PAGE = 512
 
 
-def _regular_files(upper: str) -> Iterator[tuple[str, os.stat_result]]:
-    """The container may be running, so no link is followed. A deleted file shows here as a device."""
+def written_databases(upper: str, lowers: Sequence[str]) -> set[str]:
+    """Return their paths in the container. It may be running, so no link is followed. This blocks."""
+    found = set()
     for folder, folders, names, descriptor in os.fwalk(upper):
         prefix = folder.removeprefix(upper)
         folders[:] = [name for name in folders if name.isprintable() and not is_ignored(f"{prefix}/{name}")]
         for name in filter(str.isprintable, names):
-            with suppress(FileNotFoundError):
+            path = f"{prefix}/{name}"
+            with suppress(OSError):  # the task has removed or replaced it
                 info = os.lstat(name, dir_fd=descriptor)
-                if stat.S_ISREG(info.st_mode):
-                    yield f"{prefix}/{name}", info
+                has_pages = info.st_size % _SMALLEST_PAGE == 0 or name.endswith(WAL_SUFFIX)
+                if stat.S_ISREG(info.st_mode) and has_pages and not _is_as_in_image(path, info, lowers):
+                    found.add(database_of(path, _start_of(name, descriptor)))
+    return found - {""}
+
+
+def _start_of(name: str, folder: int) -> bytes:
+    with open(os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=folder), "rb", 0) as file:
+        return file.read(len(SQLITE_HEADER)) or b""
 
 
 def _is_as_in_image(path: str, info: os.stat_result, lowers: Sequence[str]) -> bool:

@@ -8,25 +8,27 @@ import json
 import os
 import re
 import socket
+from base64 import b64decode
 from collections.abc import AsyncIterator, Mapping
 from contextlib import ExitStack, asynccontextmanager
+from datetime import datetime
 from typing import Any
 
 import aiohttp
 
 from swarmpy.adapters.docker.client import READ_TIMEOUT, DockerClient
 from swarmpy.adapters.docker.decoding import decode_error
-from swarmpy.adapters.docker.layers import written_files
+from swarmpy.adapters.docker.layers import written_databases
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.model.databases import SQLITE_HEADER
 from swarmpy.model.streams.task_access import Reply
-from swarmpy.plan.agent.tasks.layer_databases import candidates
+from swarmpy.plan.agent.tasks.layer_databases import candidates, database_of
 from swarmpy.ports import EngineError, EngineUnavailableError, NetworkError
 
 CONNECT_TIMEOUT = 5.0
 """Seconds to connect to one of a container's addresses. Only a full backlog or a firewall takes that long."""
-_DELETED = 2
-"""A kind of change to a container's file system."""
+_MODIFIED, _DELETED = 0, 2
+"""Kinds of change to a container's file system."""
 _CONTENT_OFFSETS = (512, 1536)
 """Where the first file of a tar archive begins, without and with an extended header."""
 _CONTENT_LENGTH = re.compile(rb"(?mi)^content-length: *(\d+)")
@@ -59,24 +61,29 @@ class EngineTaskAccess:
         details = await self._client.request("GET", f"{container}/json")
         layers = (details.get("GraphDriver") or {}).get("Data") or {}
         if {"UpperDir", "LowerDir"} <= layers.keys():
-            changed = await asyncio.to_thread(
-                written_files, layers["UpperDir"], layers["LowerDir"].split(":")
-            )
-        else:
-            changes = await self._client.request("GET", f"{container}/changes", read_timeout=None, slow=True)
-            changed = [item["Path"] for item in changes or () if item["Kind"] != _DELETED]
-        mounts = details.get("Mounts") or ()
-        paths = candidates(changed, (mount["Destination"] for mount in mounts))
-        return tuple(sorted([path for path in paths if await self._is_database(container, path)]))
+            lowers = layers["LowerDir"].split(":")
+            return tuple(sorted(await asyncio.to_thread(written_databases, layers["UpperDir"], lowers)))
+        changes = await self._client.request("GET", f"{container}/changes", read_timeout=None, slow=True)
+        kinds = {item["Path"]: item["Kind"] for item in changes or () if item["Kind"] != _DELETED}
+        created = datetime.fromisoformat(details["Created"])
+        found = set()
+        for path in candidates(kinds, (mount["Destination"] for mount in details.get("Mounts") or ())):
+            archive = await self._start_of(container, path, created if kinds[path] == _MODIFIED else None)
+            found |= {database_of(path, archive[offset:]) for offset in _CONTENT_OFFSETS}
+        return tuple(sorted(found - {""}))
 
-    async def _is_database(self, container: str, path: str) -> bool:
+    async def _start_of(self, container: str, path: str, since: datetime | None) -> bytes:
+        """Return the start of a file's archive, or b"" if only its owner or mode has changed `since` then."""
         archive = b""
-        async with self.request("GET", f"{container}/archive", {"path": path}, None) as (_, chunks):
+        async with self.request("GET", f"{container}/archive", {"path": path}, None) as (reply, chunks):
+            modified = reply.path_stat and json.loads(b64decode(reply.path_stat))["mtime"]
+            if not modified or (since and datetime.fromisoformat(modified) < since):
+                return b""
             async for chunk in chunks:
                 archive += chunk
                 if len(archive) >= _CONTENT_OFFSETS[-1] + len(SQLITE_HEADER):
                     break
-        return any(archive.startswith(SQLITE_HEADER, offset) for offset in _CONTENT_OFFSETS)
+        return archive
 
     @asynccontextmanager
     async def request(

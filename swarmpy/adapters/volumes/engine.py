@@ -240,6 +240,12 @@ class EngineVolumes:
             if directory := await self._own_directory(name):
                 await self._image_files.update(name, directory, files_of, removes=removes)
 
+    async def copy_folder(self, name: str, files_of: ImagePath, container_id: str) -> None:
+        """Give a new volume the files that another container has at its path."""
+        with volume_errors(f"copy {files_of.path} from the last task's container"):
+            if directory := await self._own_directory(name):
+                await self._image_files.copy_folder(directory, files_of, container_id)
+
     async def kept_files(self, name: str, owner: str) -> tuple[str, ...]:
         """Return the files that the last update of the image's files left as they were."""
         with volume_errors(f"read volume {name}"):

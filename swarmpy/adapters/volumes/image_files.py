@@ -17,6 +17,7 @@ from weakref import WeakValueDictionary
 from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.volumes import files, folders, shipped
 from swarmpy.model.project_mounts import below
+from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL
 from swarmpy.plan.agent.tasks.mounts import VolumeFolders
 from swarmpy.ports import EngineError
 from swarmpy.ports.volumes import ImagePath
@@ -55,6 +56,27 @@ class ImageFiles:
         """Give a volume a commit's files as if they were an image's. Raises EngineError or OSError."""
         async with self._locks.setdefault(volume, asyncio.Lock()):
             await asyncio.to_thread(folders.update, volume, wanted, await self._mount_points(wanted.volume))
+
+    async def copy_folder(self, volume: Path, files_of: ImagePath, container_id: str) -> None:
+        """Replace the files of a volume that no task has written to with a container's. Raises EngineError or
+        OSError. A commit of the container has none of its mounts, which an archive of the folder would have.
+        """
+        await self.adopt(volume, files_of)
+        if await asyncio.to_thread(shipped.is_written, volume):
+            return
+        old_image = (await self._client.request("GET", f"/containers/{container_id}/json"))["Image"]
+        query = {"container": container_id}
+        body = {"Labels": {CLUSTER_LABEL: "", TASK_LABEL: ""}}  # or its probe would pass for the task
+        commit = await self._client.request(
+            "POST", "/commit", query=query, body=body, read_timeout=None, slow=True
+        )
+        try:
+            async with self._probe(commit["Id"], files_of.path) as source:
+                await asyncio.to_thread(files.replace_directory, source, volume, overwrite=True)
+        finally:
+            with suppress(EngineError):  # it has no tag, so a prune removes it
+                await self._client.request("DELETE", f"/images/{commit['Id']}", query={"noprune": 1})
+        await self.adopt(volume, ImagePath(old_image, files_of.path))
 
     async def _mount_points(self, name: str) -> set[str]:
         """Return the paths within a volume at which running containers have other mounts."""

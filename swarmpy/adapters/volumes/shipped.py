@@ -27,6 +27,7 @@ from swarmpy.adapters.volumes.stamps import (
     type_of,
 )
 from swarmpy.model import databases
+from swarmpy.model.credentials import names_credential
 
 _IMAGE = "image"
 _KEPT = "kept"
@@ -216,6 +217,8 @@ class _Update:
 
 def _is_key(entry: Path, siblings: set[str]) -> bool:
     """Return whether a file is named like a key, or like the certificate or public half of one beside it."""
+    if not entry.suffix and names_credential(entry.name) and not entry.lstat().st_mode & stat.S_IXUSR:
+        return True
     names = {entry.name}
     if entry.suffix in (".crt", ".pub"):
         names |= siblings & {entry.stem, f"{entry.stem}.key", f"{entry.stem}.pem"}

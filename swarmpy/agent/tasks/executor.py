@@ -175,6 +175,9 @@ class TaskExecutor:
             return
         image_id = (await self._engine.inspect(action.container_id)).image_id
         try:
+            if folders := action.folders:
+                for path, name in folders.volumes:
+                    await self._volumes.copy_folder(name, ImagePath(image_id, path), folders.container_id)
             for path, name in action.kept:
                 await self._volumes.update_image_files(name, ImagePath(image_id, path))
             for path, name in followed.volumes:

@@ -7,7 +7,7 @@ process exits are acted on (see `exit_tracker`); planning resumes when the Engin
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property
 from typing import Protocol
@@ -55,7 +55,6 @@ from swarmpy.plan.agent.tasks.model import (
     Container,
     Create,
     EngineAction,
-    FindDatabases,
     Forget,
     Inspected,
     InspectVolumes,
@@ -172,9 +171,7 @@ class Worker:
         devices: DeviceGrants | None = None,
         volumes: Volumes | None = None,
         hooks: Sequence[TaskHooks] = (),
-        find_databases: Callable[[str, str], Awaitable[tuple[str, ...]]] | None = None,
     ) -> None:
-        self._find_databases = find_databases
         self._cluster_id = cluster_id
         self._engine = engine
         self._disk = disk
@@ -586,7 +583,7 @@ class Worker:
     async def _execute(self, action: EngineAction) -> None:
         needs_poll = True
         try:
-            if isinstance(action, InspectVolumes | StoreHostname | FindDatabases):
+            if isinstance(action, InspectVolumes | StoreHostname):
                 await self._inspect(action)
                 needs_poll = False
                 return
@@ -641,18 +638,13 @@ class Worker:
             case Start():
                 self._completion.record_start(action.container_id)
 
-    async def _inspect(self, action: InspectVolumes | StoreHostname | FindDatabases) -> None:
+    async def _inspect(self, action: InspectVolumes | StoreHostname) -> None:
         if isinstance(action, InspectVolumes):
             await self._image_volumes.inspect(action)
-        elif isinstance(action, StoreHostname):
+        else:
             if self._executor.hostnames:
                 await self._executor.hostnames.store(action)
             self._update_task(action.key, hostname_sources=action.sources)
-        elif self._find_databases and (container := self.container_of(action.key)):
-            paths = await self._find_databases(container.first_task_id, action.container_id)
-            if paths:
-                status = replace(self.tasks[action.key].status, layer_databases=paths)
-                self._dispatch(Report(action.key, status))
 
     def _handle_error(self, action: EngineAction, error: EngineError) -> None:
         if isinstance(action, Stop | Remove):
@@ -669,7 +661,7 @@ class Worker:
             self._update_task(action.key, inspected=Inspected((), action.is_final, (), action.followed))
         elif isinstance(action, StoreHostname):
             self._update_task(action.key, hostname_sources=action.sources)
-        elif not isinstance(action, FindDatabases) and (local := self.tasks.get(action.key)) is not None:
+        elif (local := self.tasks.get(action.key)) is not None:
             self.tasks[action.key] = p.after_error(
                 local, action, str(error), missing=error.missing, conflict=error.conflict
             )

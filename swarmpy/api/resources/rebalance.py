@@ -10,7 +10,6 @@ from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
 from swarmpy.api.router import Route
-from swarmpy.api.volumes import image_volumes
 from swarmpy.model.objects import RebalanceMove
 from swarmpy.plan.access.roles import READ
 from swarmpy.plan.rebalance import planner
@@ -43,17 +42,12 @@ class RebalanceApi:
         query = body.convert(_RebalanceBody, await body.read_object(request))
         if query.all == bool(query.services):
             raise HttpError(400, "specify either Services or All")
-        control = self._context.control()
-        state = await control.read_state()
-        named = [lookup.service(state, reference) for reference in query.services]
-        tasks = await asyncio.to_thread(planner.candidates, state, named or state.services)
-        volumes = await image_volumes.collect(control, state, tasks)
-        state = await control.read_state()  # a slow node may have taken seconds
+        state = await self._context.control().read_state()
         if query.all:
-            plans = await asyncio.to_thread(planner.plan_all, state, volumes)
+            plans = await asyncio.to_thread(planner.plan_all, state)
         else:
-            named = [lookup.service(state, service.id) for service in named]
-            plans = await asyncio.to_thread(planner.plan_named, state, named, volumes)
+            named = [lookup.service(state, reference) for reference in query.services]
+            plans = await asyncio.to_thread(planner.plan_named, state, named)
         command = planner.as_command(plans, self._context.request_id(request))
         if command.plans and not query.plan:
             await self._context.submit(command)

@@ -3,29 +3,27 @@
 import asyncio
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from operator import attrgetter
 
 from msgspec import structs
 
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, Survey, hidden_files
 from swarmpy.features.stacks.plan.deploy.binds import paths_to_inspect
+from swarmpy.features.stacks.plan.deploy.layer_databases import check, replaced_tasks
 from swarmpy.features.stacks.plan.releases import steps
 from swarmpy.features.stacks.plan.route_check import baseline
 from swarmpy.features.stacks.plan.route_check.sample import Query, Sample
 from swarmpy.model.commands import CreateService, UpdateService
 from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.model.objects import Node, Release, RouteCheck, Service, SnapshotScope, Task
+from swarmpy.model.objects import Node, Release, RouteCheck, SnapshotScope
 from swarmpy.model.specs import service_view
-from swarmpy.model.streams import failure_logs, image_volumes, route_health, traffic
+from swarmpy.model.streams import failure_logs, layer_databases, route_health, traffic
 from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
 from swarmpy.plan.admission import release_data
-from swarmpy.plan.admission.tasks import MAX_IMAGE_VOLUMES, MAX_PATH_LENGTH
+from swarmpy.plan.admission.tasks import MAX_PATH_LENGTH
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.releases import coverage, data, history
-from swarmpy.plan.volume_lifecycle import unmounted
-from swarmpy.plan.volume_lifecycle.image_volumes import running_tasks
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams import external_volumes, kept_data
 from swarmpy.streams.calls import OpenStream, call_node
@@ -111,40 +109,27 @@ async def with_hidden_files(store: BlobStore | None, state: ClusterState, planne
 async def with_layer_databases(
     open_stream: OpenStream, state: ClusterState, planned: list[Step]
 ) -> list[Step]:
-    """Return the steps with a warning for each service whose replaced task has a SQLite file in no mount.
-
-    Each node is asked once. If that fails, it still searches each container once that has stopped.
+    """Ask each node once for the SQLite databases in the containers that the steps replace. Raises
+    FailedPrecondition if one would be lost. A container that cannot be searched only adds a warning.
     """
-    replaced = [_first_replaced(state, step) for step in planned]
-    found: dict[str, tuple[str, ...]] = {}
+    replaced = list(replaced_tasks(state, planned))
+    found: dict[str, list[str]] = {}
 
     async def search(node: Node, tasks: tuple[str, ...]) -> str:
-        request = image_volumes.Request(tasks=tasks)
-        reply = await call_node(open_stream, node, image_volumes.DATABASES, request)
-        found.update((key, reply.tasks.get(key, ())) for key in tasks)
+        request = layer_databases.Request(tasks=tasks)
+        reply = await call_node(open_stream, node, layer_databases.SEARCH, request)
+        for key in reply.tasks.keys() & tasks:  # a node is believed only about its own tasks
+            found[key] = [path[:MAX_PATH_LENGTH] for path in reply.tasks[key] if path.isprintable()]
         return ""
 
-    def checked(step: Step, pair: tuple[Service, Task] | None) -> Step:
-        if pair is None:
-            return step
-        wanted, task = pair
-        paths = [path[:MAX_PATH_LENGTH] for path in found.get(task.id, ())[:MAX_IMAGE_VOLUMES]]
-        if not paths:
-            return step
-        return replace(step, warnings=(*step.warnings, ": ".join(unmounted.sqlite(wanted, task, paths))))
-
-    await ask_nodes(state, (task for _, task in filter(None, replaced)), search)
-    return list(map(checked, planned, replaced, strict=True))
-
-
-def _first_replaced(state: ClusterState, step: Step) -> tuple[Service, Task] | None:
-    """Return the service as a step leaves it, and the first of the running tasks that the step replaces."""
-    if not (step.restarts and isinstance(step.command, UpdateService)):
-        return None
-    wanted = Service(id=step.id, name=step.name, spec=step.command.spec)
-    running = (task for task in running_tasks(state, wanted) if is_reachable(state.nodes.get(task.node_id)))
-    task = min(running, key=attrgetter("slot", "id"), default=None)
-    return None if task is None else (wanted, task)
+    await ask_nodes(state, (item.task for item in replaced), search)
+    check(state, replaced, found)
+    unsearched = {item.service.id for item in replaced if item.task.id not in found}
+    warning = "a task could not be searched for SQLite databases outside its mounts, which it would lose"
+    return [
+        replace(step, warnings=(*step.warnings, warning)) if step.id in unsearched else step
+        for step in planned
+    ]
 
 
 def _log_keepers(state: ClusterState) -> list[Node]:

@@ -21,7 +21,7 @@ from swarmpy.plan.network.gaps import NO_DUTIES, ListenerDuties, listener_duties
 from swarmpy.plan.orchestrator import completion, image_checks
 from swarmpy.plan.orchestrator.health import is_left_to_leader, may_migrate
 from swarmpy.plan.releases.lifecycle_hooks import hooks_must_pass
-from swarmpy.plan.volumes import checkpoints, replicas, scratch
+from swarmpy.plan.volumes import checkpoints, kept_folders, replicas, scratch
 from swarmpy.plan.volumes.affinity import exclusive_volumes
 from swarmpy.plan.volumes.hostnames import kept_hostname
 from swarmpy.plan.volumes.missing import expected_volumes
@@ -48,6 +48,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
     )
     # A canary is probed on the routes of its own spec.
     own = service.requested if service is not None and task.is_canary else service
+    source = kept_folders.source_of(state, task)
     return m.AssignedTask(
         id=task.id,
         service_id=task.service_id,
@@ -84,6 +85,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         hooks_must_pass=hooks_must_pass(state, service, task),
         predecessors=_container_holders(state, task),
         reuse=task.status.reuse,
+        copied_from=source.id if source else "",
     )
 
 

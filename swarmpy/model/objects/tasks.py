@@ -88,7 +88,7 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     kept_files: tuple[str, ...] = ()
     """Files in its volumes that stayed although its image changed them; see adapters/volumes/shipped.py."""
     layer_databases: tuple[str, ...] = ()
-    """For a task that was stopped on request, the SQLite databases that it wrote outside its mounts."""
+    """Unused. A stored field is never removed."""
     refused_calls: tuple[str, ...] = ()
     """The first calls that its read-only Docker socket has refused; see model/api_calls.py."""
     covered_volumes: tuple[str, ...] = ()

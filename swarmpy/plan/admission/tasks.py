@@ -60,7 +60,9 @@ def report(now: int, state: ClusterState, command: ReportTasks) -> Admitted:
         files = status.kept_files[:MAX_KEPT_FILES]
         files = tuple(path[:MAX_PATH_LENGTH] for path in files if path.isprintable())
         calls = tuple(filter(is_call_name, status.refused_calls[:MAX_REFUSED_CALLS]))
-        stored = replace(status, missing_volumes=(), kept_files=files, refused_calls=calls)
+        stored = replace(
+            status, missing_volumes=(), layer_databases=(), kept_files=files, refused_calls=calls
+        )
         if stored.hostname and not is_engine_hostname(stored.hostname):
             stored = replace(stored, hostname="")  # it becomes a DNS name
         updated = _transition(now, task, stored)
@@ -130,9 +132,6 @@ def _transition(now: int, task: Task, status: TaskStatus) -> Task | None:
     if status.empty_volumes:
         paths = status.empty_volumes[:MAX_KEPT_VOLUMES]
         status = replace(status, empty_volumes=tuple(path for path in paths if len(path) <= MAX_PATH_LENGTH))
-    if status.layer_databases:
-        paths = status.layer_databases[:MAX_IMAGE_VOLUMES]
-        status = replace(status, layer_databases=tuple(path[:MAX_PATH_LENGTH] for path in paths))
     if status.reusable_volumes:
         valid = (item for item in status.reusable_volumes[:MAX_KEPT_VOLUMES] if _can_be_mounted(*item))
         status = replace(status, reusable_volumes=tuple(dict(valid).items()))

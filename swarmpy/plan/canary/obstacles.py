@@ -12,6 +12,7 @@ from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes
+from swarmpy.plan.volumes.kept import image_mounts
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -43,7 +44,8 @@ def _single_writer_volumes(state: ClusterState, service: Service) -> set[str]:
     if affinity_of(state, service) == volumes.PREFERRED:
         labels = {**service.view.labels, volumes.LABEL: volumes.REQUIRED}
         service = replace(service, spec=compact_json(parse_spec(service.spec) | {"Labels": labels}))
-    names = exclusive_volumes(state, service, new_task(state.at, state, service, 1, origin="canary"))
+    task = new_task(state.at, state, service, 1, origin="canary")
+    names = exclusive_volumes(state, service, task) - set(image_mounts(task.template).values())
     return names - {item.name for item in service.shared_volumes if item.reason == "replicas"}
 
 

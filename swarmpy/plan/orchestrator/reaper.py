@@ -11,6 +11,7 @@ from swarmpy.plan.orchestrator.update_failures import is_updating
 from swarmpy.plan.orchestrator.update_index import deciding_task, update_attempts
 from swarmpy.plan.scheduler.placement import FAILURE_STATES, FAILURE_WINDOW, MAX_FAILURES
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
+from swarmpy.plan.volumes.kept import image_mounts, mounted_paths
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -66,8 +67,8 @@ def _deletable(service: Service, slot: Slot, surplus: list[Task]) -> list[Task]:
     last = last_to_run(slot.tasks)
     if last is not None and last.status.listeners:  # its replacement must listen too
         needed.add(last.id)
-    with_databases = [task.id for task in slot.tasks if task.status.layer_databases]
-    needed.update(with_databases[-1:])  # a crash loop must not take the container from which to fetch them
+    if last is not None and image_mounts(slot.newest.template).keys() - mounted_paths(last.template):
+        needed.add(last.id)  # a kept folder is yet to be copied from its container
     start = slot.tasks.index(run[0])
     if any(item.spec_version == run[0].spec_version and item not in surplus for item in slot.tasks[:start]):
         # A rollback reused an old version: keep a task that separates its older tasks from this run.

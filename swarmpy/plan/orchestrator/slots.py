@@ -21,7 +21,7 @@ from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.namespaces import sharers_of
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator import in_place
-from swarmpy.plan.volumes import anonymous, borrowed, kept
+from swarmpy.plan.volumes import anonymous, borrowed, kept, kept_folders
 from swarmpy.state.cluster_state import ClusterState
 
 MESSAGE_CREATED = "created"
@@ -160,6 +160,7 @@ def new_task(
     if isinstance(slot_key, int):
         template = borrowed.with_borrowed_volumes(state, service, template)
     template = kept.with_kept_volumes(state, service, slot_key, template)
+    template = kept_folders.with_folders(state, service, slot_key, template)
     old = state.tasks.get(replaces) or (target.newest if isinstance(target, Slot) else None)
     task_id = ""
     count = 0
@@ -211,7 +212,8 @@ def new_tasks(
     now: int, state: ClusterState, service: Service, numbers: Sequence[int], *, origin: str
 ) -> list[Task]:
     """Create tasks for unused slots, like `new_task` but in bulk. They differ only in ID and slot."""
-    if not numbers or service.name in kept.kept_by_service(state):  # kept volumes differ by slot
+    differ_by_slot = service.name in kept.kept_by_service(state) or kept_folders.chosen(state, service)
+    if not numbers or differ_by_slot:
         return [new_task(now, state, service, number, origin=origin) for number in numbers]
     first, *rest = numbers
     prototype = new_task(now, state, service, first, origin=origin)

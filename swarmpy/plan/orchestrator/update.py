@@ -21,7 +21,7 @@ from swarmpy.plan.orchestrator.standby import standby_until
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED, UPDATING
 from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT, UpdateIndex, UpdateProgress
 from swarmpy.plan.orchestrator.update_pull import PullTasks
-from swarmpy.plan.scheduler.volumes import needs_stop_first
+from swarmpy.plan.scheduler.volumes import beside_predecessor
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.changes import Change, Put
@@ -175,7 +175,9 @@ def _update_slot(
         replaces=primary.id,
         desired=TaskState.RUNNING if overlap else TaskState.READY,
     )
-    if overlap and needs_stop_first(state, service, primary, task):
+    if overlap and (beside := beside_predecessor(state, service, primary, task)):
+        task = beside
+    elif overlap:
         overlap = False
         task = msgspec.structs.replace(task, desired=TaskState.READY)
     if not overlap and (pull := pulls.instead_of(task, primary, slot)):

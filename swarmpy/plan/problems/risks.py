@@ -13,7 +13,6 @@ from swarmpy.plan.orchestrator import image_checks
 from swarmpy.plan.problem_types import Facts, Problem, Severity, Source
 from swarmpy.plan.problems.nodes import managers_of
 from swarmpy.plan.releases.history import stack_of
-from swarmpy.plan.volume_lifecycle import image_volumes
 from swarmpy.plan.volume_lifecycle.divergence import Divergence, divergences
 from swarmpy.plan.volume_lifecycle.inference import common_volumes
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data, shared_by, stays_at_one
@@ -110,20 +109,6 @@ def unsafe_affinity(facts: Facts) -> Iterator[Problem]:
             detail = f"with the affinity {affinity}, it can start on an empty or old copy of {listed(names)}"
             fix = f"run 'swarmpy service update --volume-affinity auto {service.name}'"
             yield of_service("volume-affinity", service, "Unsafe volume affinity", detail, fix)
-
-
-def unnamed_volumes(facts: Facts) -> Iterator[Problem]:
-    """Yield the services with one replica that have data where only their image declares a volume."""
-    for service in filter(has_one_replica, facts.state.services):
-        for task in image_volumes.running_tasks(facts.state, service)[:1]:
-            kept = image_volumes.kept_paths(facts.state, task)
-            lost = image_volumes.unkept_paths(facts.state, task)
-            if lost:
-                detail = f"its data in {listed(lost)} is lost whenever its task is replaced"
-            else:
-                detail = image_volumes.describe_kept(kept)
-            if lost or kept:
-                yield of_service("volume-unnamed", service, "Unnamed volume", detail, image_volumes.NAME_IT)
 
 
 def diverged_volumes(facts: Facts) -> Iterator[Problem]:
@@ -233,7 +218,6 @@ RISKS: tuple[Source, ...] = (
     mixed_versions,
     replicas_on_one_node,
     unsafe_affinity,
-    unnamed_volumes,
     diverged_volumes,
     ignored_checks,
     open_ingress,

@@ -56,6 +56,6 @@ def foreign_writers(facts: Facts) -> Iterator[Problem]:
 def unmounted_databases(facts: Facts) -> Iterator[Problem]:
     """Yield a note for each service that keeps a database in its container. It may be only a cache."""
     for service in facts.state.services:
-        for detail, fix in unmounted.findings(facts.state, service)[:1]:
+        for detail, fix in unmounted.findings(facts.state, service):
             problem = of_service("volume-none", service, "Data outside a volume", detail, fix)
             yield replace(problem, severity="note")

@@ -4,7 +4,6 @@ from swarmpy.model.labels.devices import Request, request_of
 from swarmpy.model.labels.rebalance import SKIP_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.model.streams.image_volumes import ImageVolumes
 from swarmpy.plan.lookup.namespaces import partners
 from swarmpy.plan.nodes.status import availability, is_active
 from swarmpy.plan.orchestrator import moves
@@ -101,20 +100,11 @@ def immovable(state: ClusterState, task: Task) -> str:
     """Return why a live task of a service without obstacles stays."""
     if task.status.state != TaskState.RUNNING:
         return f"it is {task.status.state.api_name}, not running"
+    if paths := sorted(item.target for item in data.classify(state, task) if item.kind == "image"):
+        return f"its image declares a volume at {', '.join(paths)}, and the data would stay behind"
     node = state.nodes.get(task.node_id)
     if node is None:
         return "its node was removed"
     if not is_active(node):
         return f"node {node.hostname} is set to {availability(node).api_name}"
     return "" if is_ready(node) else f"node {node.hostname} is not ready"
-
-
-def image_volume(state: ClusterState, task: Task, volumes: ImageVolumes) -> str:
-    """Return the reason unless the task's node has reported that it has no volume from its image."""
-    paths = volumes.paths.get(task.id)
-    if paths is None:
-        unreported = f"node {state.nodes[task.node_id].hostname} did not report its container"
-        return f"cannot check it for volumes: {volumes.missing.get(task.node_id, unreported)}"
-    if paths:
-        return f"its image declares a volume at {', '.join(paths)}, and the data would stay behind"
-    return ""

@@ -1,14 +1,13 @@
 """The rebalance plan: which tasks move to which nodes and in what order, and what stays and why."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from swarmpy.model.commands import RebalanceServices
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import RebalanceMove, RebalanceStatus, Service, Task
-from swarmpy.model.streams.image_volumes import ImageVolumes
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.orchestrator.slots import service_slots, spec_parts
 from swarmpy.plan.rebalance import obstacles
@@ -31,13 +30,7 @@ class ServicePlan:
     moves: list[RebalanceMove] = field(default_factory=list)
 
 
-def candidates(state: ClusterState, services: Iterable[Service]) -> list[Task]:
-    """Return the tasks that only a volume from their image could hold back. Their nodes must be asked."""
-    distinct = {service.id: service for service in services}.values()
-    return [task for service in distinct for task in _unobstructed_tasks(state, ServicePlan(service))]
-
-
-def plan_named(state: ClusterState, services: Sequence[Service], volumes: ImageVolumes) -> list[ServicePlan]:
+def plan_named(state: ClusterState, services: Sequence[Service]) -> list[ServicePlan]:
     """Plan for services that the user named. Raises ClusterError if one cannot be rebalanced, or not now."""
     for service in services:
         if reason := obstacles.wrong_mode(service):
@@ -47,12 +40,12 @@ def plan_named(state: ClusterState, services: Sequence[Service], volumes: ImageV
                 f"cannot rebalance {service.name}: {reason}; try again when 'swarmpy explain {service.name}' "
                 "shows that it has converged"
             )
-    return _plan(state, services, volumes, totals=False)
+    return _plan(state, services, totals=False)
 
 
-def plan_all(state: ClusterState, volumes: ImageVolumes) -> list[ServicePlan]:
+def plan_all(state: ClusterState) -> list[ServicePlan]:
     """Plan for all services, and even out the total number of tasks per node as well."""
-    return _plan(state, list(state.services), volumes, totals=True)
+    return _plan(state, list(state.services), totals=True)
 
 
 def as_command(plans: Sequence[ServicePlan], request_id: str = "") -> RebalanceServices:
@@ -84,15 +77,13 @@ def requirements(state: ClusterState, service: Service) -> Requirements:
     return placement_requirements(summarize_networks(state), *spec_parts(service.spec))
 
 
-def _plan(
-    state: ClusterState, services: Sequence[Service], volumes: ImageVolumes, *, totals: bool
-) -> list[ServicePlan]:
+def _plan(state: ClusterState, services: Sequence[Service], *, totals: bool) -> list[ServicePlan]:
     plans = {item.id: ServicePlan(item) for item in sorted(services, key=lambda item: item.name)}
     layout = _settled_layout(state)
     searched = [
         Replicas(layout, requirements(state, plan.service), movable)
         for plan in plans.values()
-        if (movable := _movable_tasks(state, plan, volumes))
+        if (movable := _movable_tasks(state, plan))
     ]
     even_out(layout, searched, totals=totals)
     waiting = [(task, target, item.required) for item in searched for task, target in _net_moves(item)]
@@ -136,19 +127,8 @@ def _settled_layout(state: ClusterState) -> Layout:
     return layout
 
 
-def _movable_tasks(state: ClusterState, plan: ServicePlan, volumes: ImageVolumes) -> list[Task]:
-    """Return the service's tasks that may move, and record in `plan` why the others may not."""
-    movable = []
-    for task in _unobstructed_tasks(state, plan):
-        if reason := obstacles.image_volume(state, task, volumes):
-            plan.staying[task.slot] = reason
-        else:
-            movable.append(task)
-    return movable
-
-
-def _unobstructed_tasks(state: ClusterState, plan: ServicePlan) -> list[Task]:
-    """Return the tasks that the cluster state allows to move, and record in `plan` why the others stay."""
+def _movable_tasks(state: ClusterState, plan: ServicePlan) -> list[Task]:
+    """Return the service's tasks that may move, and record in `plan` why the others stay."""
     service = plan.service
     plan.skipped = (
         obstacles.wrong_mode(service)

@@ -44,6 +44,8 @@ from swarmpy.plan.volumes import (
     data,
     definitions,
     foreign,
+    kept,
+    kept_folders,
     missing,
     replica_notes,
     replicas,
@@ -336,6 +338,7 @@ class VolumePlacement:
         home = find_home(self._state, task)
         places = {item.name: item.node_id for item in (*home.volumes, *home.elsewhere)} if home else {}
         places |= {name: key for name, key in self._claimed(task, service).items() if name not in places}
+        places |= {name: key for name, key in kept_folders.awaited(state, task).items() if name not in places}
         places |= {volume.name: volume.node_id for volume in replicas.mounted_by(state, task)}
         if not places:
             return None
@@ -601,13 +604,16 @@ def _requirements(state: ClusterState, task: Task) -> Requirements:
     return placement_requirements(summarize_networks(state), task.template, task.endpoint)
 
 
-def needs_stop_first(state: ClusterState, service: Service, old: Task, new: Task) -> bool:
-    """Return whether a start-first update must stop `old` first, because `new` belongs on the same node and
-    only fits there in its place, because both would write to a single-writer volume, or because `old` holds
-    the sharers of its namespaces.
-    """
+def beside_predecessor(state: ClusterState, service: Service, old: Task, new: Task) -> Task | None:
+    """Return `new` as it starts beside `old` in a start-first update, or None if `old` must stop first."""
+    new = kept.for_overlap(state, service, old, new)
     if data.contested(state, service, old, new) or sharers_of(state, service):
-        return True
+        return None
+    return None if kept_folders.awaited(state, new) or _needs_its_room(state, service, old, new) else new
+
+
+def _needs_its_room(state: ClusterState, service: Service, old: Task, new: Task) -> bool:
+    """Return whether `new` belongs on the node of `old`, and only fits there in its place."""
     node = state.nodes.get(old.node_id)
     if node is None or new.node_id or home_node_id(state, service, new) != node.id or not is_active(node):
         return False

@@ -12,9 +12,8 @@ from swarmpy.model.images import repository_of
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import new_task
-from swarmpy.plan.volume_lifecycle.image_volumes import kept_paths
 from swarmpy.plan.volumes import data
-from swarmpy.plan.volumes.kept import kept_by_service, mounted_paths
+from swarmpy.plan.volumes.kept import image_mounts, kept_by_service, mounted_paths
 from swarmpy.plan.volumes.mounts import lender_of, user_of
 from swarmpy.state.cluster_state import ClusterState
 
@@ -62,7 +61,7 @@ def renewal_warnings(state: ClusterState, old: Service | None, new: Service) -> 
     if not (is_named or any(entry.startswith("WORDPRESS_DB_") for entry in container.env)):
         return
     task = new_task(state.at, state, new, 1, origin="volume")
-    if _WORDPRESS_ROOT not in kept_paths(state, task) or _is_store(task):
+    if _WORDPRESS_ROOT not in image_mounts(task.template) or _is_store(task):
         return
     problem = f"WordPress in {_WORDPRESS_ROOT} stays as it is, because its image fills only an empty volume"
     if any(

@@ -104,6 +104,7 @@ def unshared_names(state: ClusterState, service: Service, task: Task, names: set
     if isinstance(task.slot_key, str) or has_one_replica(service):
         return names
     shared = task_volumes(state, replace(task, slot=task.slot + 1), task.node_id, service)
+    shared = {name: volume for name, volume in shared.items() if not volume.image_path}
     return {name for name in names if name not in shared or was_single_writer(state, user_of(task), name)}
 
 

@@ -8,7 +8,7 @@ from swarmpy.model.labels.volumes import FROM_LABEL, NONE, REQUIRED
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_reachable, is_rebooting
-from swarmpy.plan.volumes import binds, replicas, scratch
+from swarmpy.plan.volumes import binds, kept, replicas, scratch
 from swarmpy.plan.volumes.affinity import (
     affinity_of,
     exclusive_volumes,
@@ -95,7 +95,9 @@ def _take_scratch_volumes(
     """
     taken = {}
     for name, requested in task_volumes(state, task, "", service).items():
-        copies = sources.pop(name, []) if scratch.is_dispensable(state, task, requested) else []
+        is_optional = kept.is_optional(state, service, requested)
+        is_optional = is_optional or scratch.is_dispensable(state, task, requested)
+        copies = sources.pop(name, []) if is_optional else []
         nodes = ((item, state.nodes.get(item.node_id)) for item in copies)
         if reachable := [item for item, node in nodes if is_reachable(node) or is_rebooting(node)]:
             taken[name] = reachable
@@ -119,7 +121,9 @@ def is_pinned(state: ClusterState, service: Service | None, task: Task) -> bool:
     if replicas.mounted_by(state, task):
         return True
     mounted = task_volumes(state, task, "", service).values()
-    if exclusive_volumes(state, service, task) or any(owners(state, service, volume) for volume in mounted):
+    optional = {volume.name for volume in mounted if kept.is_optional(state, service, volume)}
+    exclusive = exclusive_volumes(state, service, task) - optional
+    if exclusive or any(owners(state, service, volume) for volume in mounted):
         return True
     copies = [copy for volume in mounted if (copy := _only_data(state, service, volume))]
     home = find_home(state, task, service) if copies else None

@@ -1,31 +1,37 @@
-"""Keeps the volumes that only an image declares (`VOLUME`) for a service with one replica.
+"""Keeps the volumes that only an image declares (`VOLUME`), each for its slot.
 
 The Engine makes such a volume up for the first task. Once the node has reported its name, that task and its
 successors have a mount of it in their copy of the template, so everything else treats it as a named volume.
 The same goes for the anonymous volumes of a task that started before its affinity gave them names.
+
+Where tasks run side by side, a volume is kept only once it has data, so that an unused one ties nothing down.
 """
 
 import json
 import posixpath
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from operator import attrgetter
 
 from msgspec.structs import replace
 
-from swarmpy.model.labels import autoscale, canary
+from swarmpy.model.choices import KEEP
+from swarmpy.model.labels import canary
 from swarmpy.model.labels.volumes import IMAGE_PATH_LABEL
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import ImageVolume, Service, Task, Volume, VolumeUser
+from swarmpy.model.objects import ImageVolume, Service, Task, Volume
 from swarmpy.model.specs import compact_json, template_view
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.lookup.choices import values
 from swarmpy.plan.types import Plan
 from swarmpy.plan.volumes import anonymous
-from swarmpy.plan.volumes.affinity import is_automatic, protects_data
+from swarmpy.plan.volumes.affinity import is_automatic, protects_data, stays_at_one
 from swarmpy.plan.volumes.data import needs_name
 from swarmpy.plan.volumes.lineage import as_old_copy
-from swarmpy.plan.volumes.mounts import new_volume, user_of
+from swarmpy.plan.volumes.mounts import NamedVolume, is_from_image, new_volume, user_of, volume_mounts
+from swarmpy.plan.volumes.scratch import is_scratch_volume
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import Table, TableChange
@@ -33,34 +39,72 @@ from swarmpy.state.table import Table, TableChange
 
 def runs_one_task(service: Service) -> bool:
     """Return whether the service never asks for two tasks at a time."""
-    spec = service.view
-    if spec.mode.api_name != "replicated" or spec.replicas > 1:
-        return False
-    overlaps = spec.update_config is not None and spec.update_config.order == "start-first"
-    return not (overlaps or autoscale.LABEL in spec.labels or canary.LABEL in spec.labels)
+    overlaps = _asks_for_start_first(service) or canary.LABEL in service.view.labels
+    return stays_at_one(service) and not (overlaps or service.view.is_job)
+
+
+def _asks_for_start_first(service: Service) -> bool:
+    """The order that a route gives by default does not count."""
+    config = service.view.update_config
+    return config is not None and config.order == "start-first"
+
+
+def may_keep(state: ClusterState, service: Service) -> bool:
+    """Return whether the service's slots get any volume of their image again."""
+    return not service.view.is_job and protects_data(state, service)
 
 
 def applies_to(state: ClusterState, service: Service) -> bool:
-    """Return whether the service's image volumes are kept."""
+    """Return whether the service's image volumes are kept from the start, with or without data."""
     return runs_one_task(service) and protects_data(state, service)
+
+
+def is_optional(state: ClusterState, service: Service | None, volume: NamedVolume) -> bool:
+    """Return whether this is the image's volume of one replica among several, which does not wait for it."""
+    is_replica = bool(volume.image_path) and service is not None and not stays_at_one(service)
+    return is_replica and is_automatic(state, service)
+
+
+def for_overlap(state: ClusterState, service: Service, old: Task, new: Task) -> Task:
+    """Return `new` without the image's volumes that it gives up in order to start while `old` runs."""
+    if runs_one_task(service) or old.status.state is not TaskState.RUNNING:
+        return new
+    paths = image_mounts(new.template).keys() - set(values(state, KEEP, service.name))
+    if stays_at_one(service) or not _asks_for_start_first(service):
+        paths = {path for path in paths if is_scratch_volume(state, old, path)}
+    return _without_mounts(new, paths)
+
+
+def for_one_off(state: ClusterState, service: Service, task: Task) -> Task:
+    """Return the task without the image's volumes of one replica among several, or that no task has yet."""
+    mounts = image_mounts(task.template).items()
+    paths = {path for path, name in mounts if not (stays_at_one(service) and state.volumes_named(name))}
+    return _without_mounts(task, paths)
 
 
 def with_kept_volumes(state: ClusterState, service: Service, slot: int | str, template: str) -> str:
     """Return a new task's template (JSON) with names for its anonymous volumes, and mounts of its image's.
-    The first slot takes over those of a higher one that was the last to remain.
+    A single replica that has none takes over those of a higher slot, which may have been the last to remain.
     """
-    names = {}
+    own, others = {}, {}
     for volume in kept_by_service(state).get(service.name, ()):
-        is_own = isinstance(slot, int) and VolumeUser(service.name, slot) in volume.users
-        if volume.kept_for and (is_own or (slot == 1 and applies_to(state, service))):
-            names[volume.kept_for.path] = volume.name
-    return _with_volumes(state, service, template, names)
+        assert volume.kept_for is not None
+        if _owner(volume, service.name) == slot:
+            own[volume.kept_for.path] = volume.name
+        elif slot == 1 and applies_to(state, service):
+            others[volume.kept_for.path] = volume.name
+    return _with_volumes(state, service, template, others | own)
+
+
+def _owner(volume: Volume, service_name: str) -> int | str:
+    """Return the key of the slot whose volume it is. One that the first slot has taken over stays with it."""
+    return min(user.slot for user in volume.users if user.service == service_name) or volume.node_id
 
 
 def _with_volumes(state: ClusterState, service: Service, template: str, names: Mapping[str, str]) -> str:
     if '"Mounts"' in template and _names_anonymous(state, service):
         template = anonymous.with_names(template, service.name, tuple(sorted(names.items())))
-    return with_mounts(template, names) if names and applies_to(state, service) else template
+    return with_mounts(template, names) if names and may_keep(state, service) else template
 
 
 def _names_anonymous(state: ClusterState, service: Service) -> bool:
@@ -78,6 +122,20 @@ def with_mounts(template: str, names: Mapping[str, str]) -> str:
         options = {"Labels": {IMAGE_PATH_LABEL: path}}
         mounts.append({"Type": "volume", "Source": names[path], "Target": path, "VolumeOptions": options})
     return compact_json(raw)
+
+
+def _without_mounts(task: Task, paths: Collection[str]) -> Task:
+    if not paths:
+        return task
+    raw = json.loads(task.template)
+    container = raw["ContainerSpec"]
+    container["Mounts"] = [mount for mount in container["Mounts"] if mount.get("Target") not in paths]
+    return replace(task, template=compact_json(raw))
+
+
+def image_mounts(template: str) -> dict[str, str]:
+    """Return the names of the volumes that `with_mounts` has added to a template (JSON), by path."""
+    return {mount.target: mount.source for mount in volume_mounts(template) if is_from_image(mount)}
 
 
 @lru_cache(maxsize=20_000)
@@ -111,14 +169,16 @@ def plan(_now: int, state: ClusterState, unrecorded: Mapping[str, Task], _limit:
 def _due_volumes(state: ClusterState, service: Service, task: Task) -> dict[str, str]:
     """Return the reported volumes that should now be kept for the task's slot, by path.
 
-    None is if another node or slot has one of the names, since the report is not trusted. Nor is any if the
-    task has a successor, which has its own volumes.
+    None is if another node or slot has one of the names, since the report is not trusted. Nor is any while
+    the slot has another task, because either may be the one that stays.
     """
     reported = unmounted_volumes(task)
     declared = _anonymous_paths(task)
-    if not reported or task.is_canary or not task.slot:
+    if not reported or task.is_canary or not may_keep(state, service):
         return {}
-    paths = reported.keys() - declared if applies_to(state, service) else set()
+    paths = reported.keys() - declared
+    if not runs_one_task(service):
+        paths = {path for path in paths if gate_is_open(state) and not is_scratch_volume(state, task, path)}
     if _names_anonymous(state, service):
         if not declared <= reported.keys():
             return {}
@@ -127,19 +187,18 @@ def _due_volumes(state: ClusterState, service: Service, task: Task) -> dict[str,
     if not paths or any(item.node_id != task.node_id or set(item.users) - {user_of(task)} for item in copies):
         return {}
     live = (item for item in state.tasks_of(service.id) if item.desired <= TaskState.RUNNING)
-    rivals = (
-        item for item in live if not item.only_pulls and (item.slot == task.slot or runs_one_task(service))
-    )
-    is_newest = max(rivals, key=attrgetter("created_at", "id")) is task
-    return {path: reported[path] for path in sorted(paths)} if is_newest else {}
+    others = (item for item in live if item is not task and not item.only_pulls)
+    if any(item.slot_key == task.slot_key for item in others):
+        return {}
+    return {path: reported[path] for path in sorted(paths)}
 
 
 def _keep(state: ClusterState, service: Service, task: Task, names: Mapping[str, str]) -> Iterator[Change]:
     cause = f"task {task.name} keeps its unnamed volumes"
     for old in kept_by_service(state).get(task.service_name, ()):
-        is_own = user_of(task) in old.users or runs_one_task(service)
-        if is_own and old.kept_for and names.get(old.kept_for.path, old.name) != old.name:  # as after scaling
-            yield Put(as_old_copy(state, replace(old, users=(), left_by=old.users)), cause)
+        is_own = _owner(old, task.service_name) == task.slot_key
+        if is_own and old.kept_for and names.get(old.kept_for.path, old.name) != old.name:  # by start-first
+            yield Put(as_old_copy(state, replace(old, users=(), left_by=old.users, dismissed=True)), cause)
     for path, name in names.items():
         volume = state.volume_on(name, task.node_id) or new_volume(state, name, task.node_id)
         purpose = ImageVolume(task.service_name, path)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan.volumes.affinity import protects_data
+from swarmpy.plan.volumes.kept import is_optional
 from swarmpy.plan.volumes.mounts import NamedVolume, has_data, is_plain, task_volumes, volume_mounts
 from swarmpy.plan.volumes.scratch import is_dispensable
 from swarmpy.state.changes import Change, Put
@@ -24,6 +25,8 @@ def is_needed(
     the data is elsewhere, and only the definition can be lost.
     """
     if is_dispensable(state, task, requested) or volume.provisional or not protects_data(state, service):
+        return False
+    if is_optional(state, service, requested):  # no such slot waits
         return False
     if volume.driver != "local" or "device" in volume.options:
         return is_plain(requested)

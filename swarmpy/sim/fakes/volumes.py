@@ -209,6 +209,9 @@ class SimVolumes:
     async def update_image_files(self, name: str, files_of: ImagePath, *, removes: bool = True) -> None:
         """Do nothing, because a simulated image has no files."""
 
+    async def copy_folder(self, name: str, files_of: ImagePath, container_id: str) -> None:
+        """Do nothing, because a simulated container has no files."""
+
     async def kept_files(self, name: str, owner: str) -> tuple[str, ...]:
         """Return none, because a simulated image has no files."""
         return ()

@@ -51,7 +51,6 @@ class StackHarness(PlanHarness):
     def __init__(self, *nodes):
         super().__init__(*(nodes or map(node, ("m1", "w1", "w2"))))
         self.sources = {}
-        self.image_volumes = ()
         self.create_ingress()
 
     def report(self, task, state, err=""):
@@ -69,8 +68,7 @@ class StackHarness(PlanHarness):
             }
             for one in ready
         }
-        volumes = {task.id: self.image_volumes for task in self.state.tasks}
-        survey = stack.Survey(sources, local_node="node-m1", image_volumes=volumes)
+        survey = stack.Survey(sources, local_node="node-m1")
         return stack.plan(self.now, self.state, wanted, f"seed{self.state.version}", survey, admit=ADMIT_STEP)
 
     def submit(self, command):

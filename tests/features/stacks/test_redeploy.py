@@ -147,10 +147,11 @@ def test_recreate_refuses_to_lose_data_or_to_run_a_task_twice():
     stage.deploy(service("db"))
     with pytest.raises(StackError, match=r"replicated to global.*--recreate"):
         stage.deploy(everywhere)
-    stage.image_volumes = ("/var/lib/db",)
+    [task] = stage.state.tasks
+    stage.put(Put(replace(task, status=replace(task.status, image_volumes=("/var/lib/db",)))))
     with pytest.raises(StackError, match="would delete its anonymous volume at /var/lib/db"):
         stage.deploy(everywhere, recreate=True)
-    stage.image_volumes = ()
+    stage.put(Put(task))
     stage.set_node(stage.nodes_of("db")[0], state=NodeState.DOWN)
     with pytest.raises(StackError, match="is down and may still run its task"):
         stage.deploy(everywhere, recreate=True)

@@ -7,12 +7,13 @@ from msgspec.structs import replace
 
 from swarmpy.model.images import LABEL, PUSHED
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.image_volumes import RETENTION
 from swarmpy.plan.agent.tasks.model import (
-    FindDatabases,
     Followed,
     Inspected,
     InspectVolumes,
+    KeptFolders,
     Remove,
     WorkerState,
 )
@@ -90,15 +91,25 @@ def test_container_of_an_unknown_task_leaves_its_image_volumes():
     assert [item.name for item in removal.kept] == ["one", "three"]
 
 
-def test_container_is_searched_for_databases_only_when_its_task_is_stopped_on_request():
-    def searches(task, slot=1):
-        task = replace(task, assigned=replace(task.assigned, slot=slot))
-        return FindDatabases("t", "c") in decide(task, container("exited"))
+def test_kept_folder_is_copied_from_the_container_that_the_leader_names():
+    def folders(copied_from, template=TEMPLATE):
+        old = replace(
+            local(TaskState.SHUTDOWN), assigned=replace(assigned(TaskState.SHUTDOWN, template), id="old")
+        )
+        new = replace(
+            local(TaskState.STARTING), assigned=replace(assigned(template=KEEPING), copied_from=copied_from)
+        )
+        containers = (
+            container("created"),
+            replace(container("exited"), id="before", labels={TASK_LABEL: "old"}),
+        )
+        node_state = WorkerState(NODE, "cluster", {"t": new, "old": old}, containers)
+        [start] = (action for action in plan(7, node_state) if action.key == "t")
+        return start.folders
 
-    assert searches(local(TaskState.RUNNING, TaskState.SHUTDOWN))
-    assert not searches(local(TaskState.RUNNING, TaskState.SHUTDOWN), slot=2)
-    assert not searches(local(TaskState.RUNNING))
-    assert not searches(local(TaskState.SHUTDOWN, TaskState.SHUTDOWN))
+    assert folders("old") == KeptFolders("before", (DATA,))
+    assert folders("old", KEEPING).volumes == ()
+    assert folders("") is folders("elsewhere") is None
 
 
 def test_running_task_reports_the_keys_that_were_kept():

@@ -106,7 +106,6 @@ FAILING_OVER = {
     "logs": {"text": spec("db", image="mysql"), "path": "/var/log/mysql"},
     "temporary": {"text": spec("db"), "path": "/tmp"},
     "dependencies": {"text": spec("db"), "path": "/app/node_modules"},
-    "start-first": {"text": spec("db", **START_FIRST), "path": "/data"},
     "replicas": {"text": spec("db", 2), "path": "/data"},
     "none": {"text": spec("db", Labels={LABEL: "none"}), "path": "/data"},
     "job": {"text": stateful(mounts=[bind()], Mode={"ReplicatedJob": {}})},

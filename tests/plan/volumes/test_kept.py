@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model import commands as c
-from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import ROUTES_LABEL, checkpoints
 from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
@@ -35,13 +34,11 @@ def cluster():
     return cluster
 
 
-def test_running_task_is_not_restarted_and_the_first_deployment_says_to_name_the_volume(cluster):
+def test_running_task_is_not_restarted_and_nothing_is_warned_of(cluster):
     assert len(cluster.tasks()) == 1
-    [warning] = deployment_warnings(cluster.state, cluster.service("db"))
-    assert "is kept" in warning
-    assert "mount a named volume" in warning
+    assert deployment_warnings(cluster.state, cluster.service("db")) == []
     kinds = {item.kind for source in (*RISKS, *RULES.risks) for item in source(facts_of(cluster))}
-    assert {"volume-unnamed", "volume-snapshot"} == {kind for kind in kinds if kind.startswith("volume")}
+    assert {"volume-snapshot"} == {kind for kind in kinds if kind.startswith("volume")}
     [task] = cluster.slots()
     assert cluster.deploy(cache(template={"Placement": {"Constraints": ["node.role==worker"]}})) == ()
     assert cluster.slots() == [task]
@@ -121,38 +118,6 @@ def test_named_volume_still_waits_and_outweighs_a_scratch_one():
 
 
 @pytest.mark.parametrize(
-    ("extra", "shipped"),
-    [
-        ({}, True),
-        (START_FIRST, False),
-        ({"replicas": 2}, False),
-        ({"Labels": {LABEL: "preferred"}}, False),
-        ({"Labels": {LABEL: "none"}}, False),
-    ],
-)
-def test_other_services_get_a_new_volume_for_each_task(extra, shipped):
-    cluster = SharingHarness()
-    cluster.deploy(cache(**extra))
-    report(cluster, shipped=shipped)
-    assert "loses the data" in deployment_warnings(cluster.state, cluster.service("db"))[0]
-    assert any("start without the data in /data" in text for text in cluster.deploy(cache(2, **extra)))
-    assert (sources(cluster), len(cluster.state.volumes)) == ([], 0)
-
-
-def test_replica_that_remains_after_scaling_back_has_the_current_data(cluster):
-    cluster.submit(c.SetChoices(name="db", choices=("scratch=/data",)))
-    cluster.deploy(cache(2, replicas=2))
-    cluster.settle()
-    report(cluster, OTHER)
-    cluster.deploy(cache(2))
-    report(cluster, OTHER)
-    cluster.submit(c.RemoveService(service=cluster.service("db").id))
-    cluster.deploy(cache(3))
-    assert sources(cluster) == [OTHER]
-    assert cluster.state.volumes_named(NAME)[0].left_by
-
-
-@pytest.mark.parametrize(
     ("name", "path"), [("data", "/data"), (NAME, "data"), (NAME, "/{{.Node.ID}}"), (OTHER, "/x")]
 )
 def test_node_cannot_report_any_volume_or_path(name, path):
@@ -167,28 +132,12 @@ def test_node_cannot_report_any_volume_or_path(name, path):
 @pytest.mark.parametrize(
     "extra", [START_FIRST, {"replicas": 2}, {"replicas": 2, "Labels": {LABEL: "shared"}}]
 )
-def test_second_task_is_refused_if_the_volume_has_data(extra, stopped):
-    cluster = SharingHarness()
-    cluster.deploy(spec("db", 1))
-    report(cluster)
+def test_first_slot_keeps_its_data_when_a_second_task_is_asked_for(cluster, extra, stopped):
     if stopped:
-        cluster.deploy(spec("db", 0))
-    with pytest.raises(FailedPrecondition, match=f"would start without the data in /data.* volume {NAME}"):
-        cluster.deploy(spec("db", **{"replicas": 1} | extra))
-
-
-@pytest.mark.parametrize("reason", ["empty", "tmpfs", "affinity", "rollback"])
-def test_second_task_is_admitted_if_the_data_is_dispensable(reason):
-    cluster = SharingHarness()
-    cluster.deploy(spec("db", 1))
-    report(cluster, empty=reason == "empty")
-    text = {
-        "tmpfs": stateful(replicas=2, mounts=[{"Type": "tmpfs", "Target": "/data"}]),
-        "affinity": spec("db", 2, Labels={LABEL: "none"}),
-    }.get(reason, spec("db", 2))
-    cluster.deploy(text, stack_rollback=reason == "rollback")
-    cluster.deploy(text)
-    assert len(cluster.where()) == 2
+        cluster.deploy(cache(replicas=0))
+    cluster.deploy(cache(2, **extra))
+    cluster.settle()
+    assert (len(cluster.where()), sources(cluster)) == (extra.get("replicas", 1), [NAME])
 
 
 def test_release_names_the_keys_that_it_keeps(cluster):

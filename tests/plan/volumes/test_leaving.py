@@ -144,9 +144,8 @@ def test_stack_is_refused_even_if_it_recreates_the_service(replicas):
     cluster.deploy_stack(worker(name="shop_db", mounts=[at_data("old")]))
     text = worker(replicas, name="shop_db", mounts=[at_data("new")])
     stack = stacks.Stack("shop", services=((text, ""),), recreate=True)
-    survey = stacks.Survey(image_volumes={task.id: () for task in cluster.state.tasks})
     with pytest.raises(stacks.StackError, match="--leave-volume old "):
-        stacks.plan(cluster.now, cluster.state, stack, "seed", survey, admit=ADMIT_STEP)
+        stacks.plan(cluster.now, cluster.state, stack, "seed", admit=ADMIT_STEP)
 
 
 def test_label_needs_names(cluster):

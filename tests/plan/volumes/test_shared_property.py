@@ -15,7 +15,6 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels import compose
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import VolumeRestore
-from swarmpy.model.streams.image_volumes import ImageVolumes
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.rebalance import planner as rebalancer
@@ -106,8 +105,7 @@ class Scenario(SharingHarness):
             self.submit(c.RemoveService(service=service.id))
 
     def rebalance(self) -> None:
-        without_volumes = ImageVolumes(paths={task.id: () for task in self.state.tasks}, missing={})
-        self.submit(rebalancer.as_command(rebalancer.plan_all(self.state, without_volumes)))
+        self.submit(rebalancer.as_command(rebalancer.plan_all(self.state)))
 
     def crash(self) -> None:
         started = [

@@ -9,7 +9,6 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.rebalance import planner
 from swarmpy.sim.fakes.containers import Behaviour
 from tests.node.cluster_harness import ClusterHarness
-from tests.plan.rebalance_harness import no_image_volumes
 from tests.sim.selection import sweep
 
 MANAGERS = ("m1", "m2", "m3")
@@ -55,7 +54,7 @@ def test_leader_failover_during_a_rebalance(seed):
         await context.until(lambda: serving() == 6)
         await set_spare("active")
         counts.clear()
-        await submit(planner.as_command(planner.plan_all(store.state, no_image_volumes(store.state))))
+        await submit(planner.as_command(planner.plan_all(store.state)))
         await context.until(lambda: serving() and len(seen) == 8)
         context.box(leader).kill()
         await context.until(lambda: serving() and store.state.services["web"].rebalance.completed_at, 120)

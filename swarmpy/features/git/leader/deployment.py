@@ -202,7 +202,8 @@ class Deployment:
         await self._record_images(user, built)
         steps = await self._plan(user, request)
         steps = await with_hidden_files(self._site.store, self._leader.state, steps)
-        steps = await with_layer_databases(self._leader.open_stream, self._leader.state, steps)
+        if not self._follow.parent:  # a preview's data is disposable
+            steps = await with_layer_databases(self._leader.open_stream, self._leader.state, steps)
         steps = await with_snapshot(self._leader, self._leader.state, steps)
         await self._release(user, request, steps)
 

@@ -19,6 +19,7 @@ from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.nodes.status import is_usable
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import SlotKey, new_task, retire, service_slots
+from swarmpy.plan.volumes import kept
 from swarmpy.plan.volumes.mounts import node_name, task_volumes
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -29,6 +30,7 @@ def build_task(now: int, state: ClusterState, command: CreateOneOff) -> Task:
     service = references.service(state, command.service)
     slot_key = _slot_key(state, service, command.slot)
     replica = new_task(now, state, service, slot_key, origin="one-off", desired=TaskState.READY)
+    replica = kept.for_one_off(state, service, replica)
     task = replace(
         replica,
         id=command.id,

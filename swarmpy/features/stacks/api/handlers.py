@@ -1,6 +1,7 @@
 """`/swarmpy/v1/stacks`: validate and deploy all objects of a stack in one request."""
 
 import asyncio
+from dataclasses import replace
 from functools import partial
 from typing import Annotated, Any, Literal
 
@@ -16,14 +17,18 @@ from swarmpy.api.resources.networks import check_name_free
 from swarmpy.api.resources.secrets_configs import split_data
 from swarmpy.api.router import Route, Target
 from swarmpy.features.images.port import BlobStore
-from swarmpy.features.stacks.api import nodes
 from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_as_release
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan import kept_images, port_ranges, ports, reading, temporary
 from swarmpy.features.stacks.plan.deploy.model import render_step
 from swarmpy.features.stacks.plan.settings import defaults, deployment, stored
 from swarmpy.features.stacks.plan.settings.report import choice_items
-from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files, with_layer_databases
+from swarmpy.features.stacks.streams import (
+    inspect_sources,
+    with_external_volumes,
+    with_hidden_files,
+    with_layer_databases,
+)
 from swarmpy.model.commands import ChooseOverride, CreateNetwork, RecordComposeReading
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import OverrideChoice, Release
@@ -192,9 +197,8 @@ class StacksApi:
         number = None
         control = self._context.unfiltered_control()
         user = restricted_user()
-        survey = await nodes.survey(
-            control, await control.read_state(), stack, self._context.local.view().node_id
-        )
+        survey = await inspect_sources(control.open_stream, await control.read_state(), stack)
+        survey = replace(survey, local_node=self._context.local.view().node_id)
         state = await host_ports.settled_state(control, [service_view(text) for text, _ in stack.services])
         applied: list[stacks.Step] = []
         admit = partial(admit_step, self._context.rules())

@@ -1,7 +1,6 @@
 """Updates that give a second task to a service whose data belongs to one.
 
-On another node, a second replica would serve clients from an empty volume of the same name. A volume that
-only the image declares would be new for every task, on any node.
+On another node, a second replica would serve clients from an empty volume of the same name.
 """
 
 from collections.abc import Iterator, Set
@@ -12,10 +11,9 @@ from swarmpy.model.labels.volumes import AUTO, LABEL
 from swarmpy.model.objects import Service
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.releases.history import stack_of
-from swarmpy.plan.volume_lifecycle.image_volumes import kept_paths
-from swarmpy.plan.volumes import affinity, kept
+from swarmpy.plan.volumes import affinity
 from swarmpy.plan.volumes.affinity import stays_at_one
-from swarmpy.plan.volumes.mounts import task_volumes, volume_mounts
+from swarmpy.plan.volumes.mounts import task_volumes
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
@@ -35,8 +33,6 @@ def check(state: ClusterState, old: Service, new: Service, *, is_from_file: bool
             f"files, run them on one node with 'swarmpy service update --volume-affinity shared{count} "
             f"{new.name}'{label}"
         )
-    if affinity.is_automatic(state, new) and kept.applies_to(state, old) and not kept.runs_one_task(new):
-        _check_image_volumes(state, old, new)
 
 
 def _is_shared(state: ClusterState, name: str) -> bool:
@@ -45,21 +41,6 @@ def _is_shared(state: ClusterState, name: str) -> bool:
         item for one in affinity.shared_by(state.services).get(name, ()) for item in one.shared_volumes
     )
     return any(item.name == name and item.reason in ("label", "replicas") for item in volumes)
-
-
-def _check_image_volumes(state: ClusterState, old: Service, new: Service) -> None:
-    if old.name not in kept.kept_by_service(state):
-        return
-    before, after = (new_task(state.at, state, item, 1, origin="volume") for item in (old, new))
-    lost = kept_paths(state, before) - kept.mounted_paths(after.template)
-    for mount in volume_mounts(before.template):
-        if mount.target in lost:
-            raise FailedPrecondition(
-                f"service {new.name} cannot have start-first, canaries or several replicas, because its "
-                f"tasks would start without the data in {mount.target}, where only its image declares a "
-                f"volume: copy volume {mount.source} to a named one with 'swarmpy volume export' and "
-                "'import', and mount that there; or mount a tmpfs if the data is disposable"
-            )
 
 
 def scaling_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:

@@ -14,7 +14,7 @@ from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import is_dirty, new_task, spec_parts
 from swarmpy.plan.scheduler.volumes import NO_ROOM, obstacle_at_home
 from swarmpy.plan.volume_lifecycle.notes import obstacle_to_moving
-from swarmpy.plan.volumes import affinity, data, definitions
+from swarmpy.plan.volumes import affinity, data, definitions, kept
 from swarmpy.plan.volumes.copies import start_elsewhere
 from swarmpy.plan.volumes.homes import find_home, is_pinned
 from swarmpy.plan.volumes.mounts import (
@@ -133,6 +133,9 @@ def _shared_in_update(state: ClusterState, old: Service | None, new: Service) ->
     if not _overlaps(new) or unchanged:
         return
     sample = _sample(state, new, "any" if mode_of(new).per_node else 1)
+    running = (task for task in state.tasks_of(new.id) if task.status.state is TaskState.RUNNING)
+    if own := next((task for task in running if task.slot_key == sample.slot_key), None):
+        sample = kept.for_overlap(state, new, own, sample)
     guarded = (item.source for item in data.guarded(state, new, sample))
     if exclusive := affinity.exclusive_volumes(state, new, sample).union(guarded):
         yield (

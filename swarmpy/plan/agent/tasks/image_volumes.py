@@ -22,6 +22,7 @@ from swarmpy.plan.agent.tasks.model import (
     Followed,
     ImageVolumes,
     InspectVolumes,
+    KeptFolders,
     LocalTask,
     Remove,
     WorkerState,
@@ -29,7 +30,7 @@ from swarmpy.plan.agent.tasks.model import (
 from swarmpy.plan.template import expand_container
 from swarmpy.plan.volumes.built_files import followed_mounts
 from swarmpy.plan.volumes.data import needs_name
-from swarmpy.plan.volumes.mounts import is_from_image, volume_mounts
+from swarmpy.plan.volumes.kept import image_mounts, mounted_paths
 
 RETENTION = 7 * 24 * 3600 * SECOND
 """How long a volume with data outlasts its container if no later task takes it over."""
@@ -37,8 +38,18 @@ RETENTION = 7 * 24 * 3600 * SECOND
 
 def kept_volumes(local: LocalTask) -> ImageVolumes:
     """Return the image volumes that the task passes on to its successor."""
-    mounts = volume_mounts(local.assigned.template)
-    return tuple((mount.target, mount.source) for mount in mounts if is_from_image(mount))
+    return tuple(image_mounts(local.assigned.template).items())
+
+
+def kept_folders(node_state: WorkerState, local: LocalTask) -> KeptFolders | None:
+    """Return the kept volumes whose files are still in an earlier task's container, if this node has that."""
+    source = node_state.tasks.get(local.assigned.copied_from)
+    if source is None:
+        return None
+    container = next((one for one in node_state.containers if one.task_id == source.id), None)
+    mounted = mounted_paths(source.assigned.template)
+    volumes = tuple(item for item in kept_volumes(local) if item[0] not in mounted)
+    return KeptFolders(container.id, volumes) if container else None
 
 
 def followed_volumes(node_state: WorkerState, local: LocalTask) -> Followed:
@@ -100,7 +111,7 @@ def inspection(node_state: WorkerState, local: LocalTask, container: Container) 
 
 def reusable_volumes(local: LocalTask, container: Container) -> ImageVolumes:
     """Return the volumes that a successor could take over: the image's, and those of anonymous mounts."""
-    if not (container.alive and container.anonymous_volumes and local.assigned.slot) or local.assigned.job:
+    if not (container.alive and container.anonymous_volumes) or local.assigned.job:
         return ()
     mounts = template_view(local.assigned.template).container.mounts
     paths = {*container.image_volumes, *(posixpath.normpath(one.target) for one in mounts if needs_name(one))}

@@ -85,11 +85,6 @@ def hooks_passed(old: LocalTask, new: LocalTask) -> int:
     return old.hooks_passed if before == after else 0
 
 
-def has_successor(node_state: WorkerState, local: LocalTask) -> bool:
-    """Return whether another task is to take over this one's container."""
-    return any(local.id in other.assigned.predecessors for other in node_state.tasks.values())
-
-
 def awaits_start(local: LocalTask | None, container: Container) -> bool:
     """Return whether the task has taken the container over, and has yet to start it."""
     if local is None or local.status.state > TaskState.STARTING:

@@ -1,47 +1,39 @@
-"""Chooses the files in a container's writable layer that may be SQLite databases.
-
-The layer is lost with the task. It is searched only when a task is replaced on request, and only in one
-replica of a service, because the Engine may have to compare the whole file system for that.
-"""
+"""Tells which files in a container's writable layer, which is lost with its task, are SQLite databases."""
 
 import posixpath
 from collections.abc import Collection, Iterable
 
-from swarmpy.model import databases
-from swarmpy.plan.agent.tasks.model import Container, FindDatabases, LocalTask
+from swarmpy.model import databases, storage
 
-MAX_CANDIDATES = 12
-"""Files whose first bytes are read. Each costs a request to the Engine."""
-_IGNORED_TREES = (
-    *("/dev", "/run", "/tmp", "/var/cache", "/var/log", "/var/run", "/var/tmp"),  # noqa: S108  only compared
-    *("/usr/lib", "/usr/share/fonts", "/var/lib/dnf", "/var/lib/rpm"),
-)
-_IGNORED_PREFIXES = tuple(f"{tree}/" for tree in _IGNORED_TREES)
-_IGNORED_FOLDERS = frozenset({"__pycache__", "node_modules", ".cache", ".mozilla", ".npm", ".pki"})
+MAX_CANDIDATES = 50
+"""Files whose first bytes are read where each costs a request to the Engine."""
+WAL_SUFFIX = "-wal"
+_WAL_MAGIC = b"\x37\x7f\x06"
+_SYSTEM_TREES = ("/dev/", "/usr/lib/", "/usr/share/fonts/", "/var/lib/dnf/", "/var/lib/rpm/")
+_CACHE_FOLDERS = frozenset({"__pycache__", ".cache", ".mozilla", ".npm", ".pki"})
 
 
-def search(local: LocalTask, container: Container | None) -> tuple[FindDatabases, ...]:
-    """Return the search, if any, in the container of a task that was just stopped on request."""
-    if container is None or local.assigned.job or local.assigned.slot > 1:
-        return ()
-    return (FindDatabases(local.id, container.id),)
+def database_of(path: str, start: bytes) -> str:
+    """Return the database to which a file that begins with `start` belongs, or "".
+
+    A database may itself be unchanged while its write-ahead log has rows. Reading leaves that log empty.
+    """
+    if path.endswith(WAL_SUFFIX) and start.startswith(_WAL_MAGIC):
+        return path.removesuffix(WAL_SUFFIX)
+    return path if start.startswith(databases.SQLITE_HEADER) else ""
 
 
 def is_ignored(path: str) -> bool:
     """Return whether a path is where programs keep only caches and temporary files."""
-    return f"{path}/".startswith(_IGNORED_PREFIXES) or not _IGNORED_FOLDERS.isdisjoint(path.split("/"))
+    is_cache = not (_CACHE_FOLDERS | storage.DEPENDENCY_FOLDERS).isdisjoint(path.split("/"))
+    return is_cache or storage.is_scratch_path(path) or f"{path}/".startswith(_SYSTEM_TREES)
 
 
 def candidates(changed: Collection[str], mounted: Iterable[str]) -> list[str]:
     """Return the paths to read, the most likely first. `changed` includes the parents of changed files."""
     mounts = tuple(f"{path.rstrip('/')}/" for path in mounted)
-    is_likely: dict[str, bool] = {}
-    for path in set(changed) - set(map(posixpath.dirname, changed)):
-        if is_ignored(path) or f"{path}/".startswith(mounts):
-            continue
-        stem, _, suffix = path.rpartition("-")
-        if suffix in ("wal", "shm", "journal"):  # the database itself may be unchanged so far
-            is_likely[stem] = True
-        else:
-            is_likely.setdefault(path, path.lower().endswith(databases.SQLITE_SUFFIXES))
-    return sorted(is_likely, key=lambda path: (not is_likely[path], path.count("/"), path))[:MAX_CANDIDATES]
+    files = set(changed) - set(map(posixpath.dirname, changed))
+    paths = (path for path in files if not (is_ignored(path) or f"{path}/".startswith(mounts)))
+    likely = (*databases.SQLITE_SUFFIXES, WAL_SUFFIX)
+    ranked = sorted(paths, key=lambda path: (not path.lower().endswith(likely), path.count("/"), path))
+    return ranked[:MAX_CANDIDATES]

@@ -249,6 +249,14 @@ class TakeOver:
 
 
 @dataclass(frozen=True, slots=True)
+class KeptFolders:
+    """New volumes that get the files which an earlier task's container has at their paths."""
+
+    container_id: str
+    volumes: ImageVolumes
+
+
+@dataclass(frozen=True, slots=True)
 class Start:
     """Start the container. Its `mounts` are set up again, because a reboot empties the tmpfs."""
 
@@ -263,6 +271,7 @@ class Start:
     reuse: Reuse | None = None
     first_task_id: str = ""
     """Both are set for a container that was taken over."""
+    folders: KeptFolders | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -323,14 +332,6 @@ class StoreHostname:
 
 
 @dataclass(frozen=True, slots=True)
-class FindDatabases:
-    """Search the container of an ended task for SQLite databases, and add them to its status."""
-
-    key: str
-    container_id: str
-
-
-@dataclass(frozen=True, slots=True)
 class Cancel:
     """Cancel the in-flight pull or stalled create of a task that is no longer wanted."""
 
@@ -344,8 +345,6 @@ class Forget:
     key: str
 
 
-EngineAction = (
-    Pull | Create | TakeOver | Start | Stop | Remove | InspectVolumes | StoreHostname | FindDatabases
-)
+EngineAction = Pull | Create | TakeOver | Start | Stop | Remove | InspectVolumes | StoreHostname
 Wait = readiness.AwaitPorts | readiness.AwaitCheck | AwaitAnswer | AwaitListeners | RunHook
 Action = Report | EngineAction | Wait | Cancel | Forget

@@ -31,7 +31,6 @@ from swarmpy.plan.agent.tasks import (
     image_checks,
     image_volumes,
     in_place,
-    layer_databases,
     lifecycle_hooks,
     listeners,
     migration,
@@ -192,12 +191,7 @@ def _plan_task(
     if local.status.state in TERMINAL:
         return _plan_terminal(now, local, container)
     if local.assigned.desired >= TaskState.SHUTDOWN:
-        actions = _plan_shutdown(now, local, container)
-        is_replaced = local.assigned.desired is TaskState.SHUTDOWN and not node_state.shutting_down
-        has_ended = any(isinstance(action, Report) for action in actions)
-        if is_replaced and has_ended and not in_place.has_successor(node_state, local):
-            actions += layer_databases.search(local, container)  # after the report: no successor waits
-        return actions
+        return _plan_shutdown(now, local, container)
     if namespaces.must_leave(now, node_state, local, container):
         return _plan_shutdown(now, local, container, status_text.MESSAGE_LEFT_NAMESPACES)
     if node_state.shutting_down and not (container and container.alive):
@@ -549,7 +543,8 @@ def _plan_created(
     kept, followed = image_volumes.kept_volumes(local), image_volumes.followed_volumes(node_state, local)
     reuse = in_place.reuse_to_report(now, local, container)
     first = container.first_task_id if reuse else ""
-    start = Start(local.id, container.id, mounts, local.assigned.marks, kept, followed, reuse, first)
+    folders = image_volumes.kept_folders(node_state, local)
+    start = Start(local.id, container.id, mounts, local.assigned.marks, kept, followed, reuse, first, folders)
     if state >= TaskState.STARTING:
         return (start,)
     return Report(local.id, _next_status(now, local, TaskState.STARTING, "starting", container)), start

@@ -158,8 +158,6 @@ class Survey:
     """By node ID, why sources are left out."""
     local_node: str = ""
     """The ID of the manager that the client is connected to."""
-    image_volumes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """By task ID, the paths of the volumes that only its image declares."""
 
 
 @dataclass(frozen=True, slots=True)

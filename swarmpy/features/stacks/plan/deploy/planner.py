@@ -61,7 +61,7 @@ def _plan(
         for service in orphans:
             draft.admit("service", service.name, "remove", c.RemoveService(service=service.id))
     if stack.recreate:
-        recreate.remove_outdated(draft, survey or Survey(), orphans if stack.prune else [])
+        recreate.remove_outdated(draft, orphans if stack.prune else [])
     for spec in stack.networks:
         networks.ensure(draft, spec, state)
     for file in stack.files:

@@ -9,21 +9,21 @@ from dataclasses import replace
 
 from swarmpy.features.stacks.plan.deploy import addresses
 from swarmpy.features.stacks.plan.deploy.draft import Draft
-from swarmpy.features.stacks.plan.deploy.model import StackError, Survey
+from swarmpy.features.stacks.plan.deploy.model import StackError
 from swarmpy.features.stacks.plan.deploy.networks import changed_settings
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import NETWORK, SERVICE
-from swarmpy.model.lifecycle import TaskState, holds_resources
+from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.objects import Network, Service, Task
 from swarmpy.model.specs import NetworkSpec, network_view, service_view
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.volumes.kept import mounted_paths
+from swarmpy.plan.volume_lifecycle.image_volumes import unkept_data
 from swarmpy.plan.volumes.mounts import is_disposable, node_name
 from swarmpy.state.changes import Delete
 
 
-def remove_outdated(draft: Draft, survey: Survey, pruned: Iterable[Service]) -> None:
+def remove_outdated(draft: Draft, pruned: Iterable[Service]) -> None:
     """Add the steps that remove the services, and then the networks. Raises StackError."""
     desired = {view.name: view for text, _ in draft.stack.services if (view := service_view(text))}
     reasons: dict[str, str] = {}
@@ -46,7 +46,7 @@ def remove_outdated(draft: Draft, survey: Survey, pruned: Iterable[Service]) -> 
                 reasons.setdefault(service.name, f"network {network.name} is recreated")
     for name, reason in sorted(reasons.items()):
         service = draft.replaced[name] = draft.find_owned(SERVICE, name)
-        _check_removable(draft, service, survey)
+        _check_removable(draft, service)
         draft.admit("service", name, "remove", c.RemoveService(service=service.id))
         draft.amend(notes=(f"it is stopped and created again, because {reason}",))
     if reasons or outdated:
@@ -78,25 +78,20 @@ def _is_stranded(draft: Draft, task: Task) -> bool:
     return node is not None and holds_resources(task.status.state) and not is_reachable(node)
 
 
-def _check_removable(draft: Draft, service: Service, survey: Survey) -> None:
+def _check_removable(draft: Draft, service: Service) -> None:
     for task in draft.state.tasks_of(service.id):
         node = node_name(draft.state, task.node_id)
         problem = ""
         mounts = task.view.container.mounts
         kept = (mount for mount in mounts if not is_disposable(mount))
         declared = [mount.target for mount in kept if mount.type in ("", "volume") and not mount.source]
-        from_image = sorted(set(survey.image_volumes.get(task.id, ())) - mounted_paths(task.template))
+        from_image = sorted(unkept_data(draft.state, task))
         if _is_stranded(draft, task):
             problem = f"node {node} is down and may still run its task; bring the node back, or remove it"
         elif task.status.container_id and (paths := [*declared, *from_image]):
             problem = (
                 f"that would delete its anonymous volume at {paths[0]} on node {node}; save what you need "
                 f"from it, run 'swarmpy service rm {service.name}', and deploy again"
-            )
-        elif task.status.state == TaskState.RUNNING and task.id not in survey.image_volumes:
-            problem = (
-                f"node {node} did not report whether its task has an anonymous volume, which would be "
-                "deleted; try again"
             )
         if problem:
             raise StackError("service", service.name, FailedPrecondition(f"cannot recreate it: {problem}"))

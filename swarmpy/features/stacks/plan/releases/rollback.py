@@ -25,7 +25,7 @@ from swarmpy.plan.orchestrator.namespaces import is_sharer
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.releases.data import is_unscheduled_job
 from swarmpy.plan.settings.specs import comparable, without_settings
-from swarmpy.plan.volume_lifecycle.image_volumes import unkept_paths
+from swarmpy.plan.volume_lifecycle.image_volumes import unkept_data
 from swarmpy.plan.volumes.mounts import is_disposable
 from swarmpy.state.cluster_state import ClusterState
 
@@ -260,7 +260,7 @@ def _remove(draft: Draft, service: Service, *, run_jobs: bool) -> None:
             f"'swarmpy service rm {service.name}' removes it"
         )
         draft.add(Step("service", service.name, "leave", service.id, remaining=(message,)))
-    elif anonymous or any(unkept_paths(draft.state, task) for task in draft.state.tasks_of(service.id)):
+    elif anonymous or any(unkept_data(draft.state, task) for task in draft.state.tasks_of(service.id)):
         message = (
             "was added later and keeps running, because its anonymous volume would be deleted: "
             f"'swarmpy service rm {service.name}' removes both"
