@@ -475,6 +475,8 @@ def projects(draw: st.DrawFn, seed: int) -> Project:
         elif seed % _SHARING_PERIOD == _SHARING_PERIOD - 2:
             others = [one for one in service.get("volumes", ()) if "/mnt/data" not in str(one)]
             service["volumes"] = ["data:/mnt/data", *others]
+            if name == names[-1]:
+                service["scale"] = 2
         if "scale" in service:
             service.pop("deploy", None)
         _depend(draw, service, services, roles)

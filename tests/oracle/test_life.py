@@ -35,7 +35,7 @@ def test_projects_live_alike_and_a_planted_difference_is_found():
 
 @pytest.mark.full
 @pytest.mark.parametrize(
-    ("nodes", "seeds"), [(1, (1, 40, 59, *range(100, 107))), (3, (17, 23, 27, 33, 36, 47, 52, 53))]
+    ("nodes", "seeds"), [(1, (1, 40, 59, *range(100, 107))), (3, (6, 14, 17, 23, 27, 33, 36, 47, 52, 53))]
 )
 def test_more_projects_live_alike(nodes, seeds):
     with living(list(map(generate, seeds)), nodes) as life:

@@ -47,16 +47,16 @@ _CLAUSES: dict[SharingReason, str] = {
 def plan(_now: int, state: ClusterState) -> Plan:
     """Bring every service's shared volumes up to date."""
     changed: dict[str, Put] = {}
-    while service := next(_outdated(state), None):  # one service's sharing can lead to another's
-        changed[service.id] = Put(service, "its shared volumes changed")
-        state = state.with_changes([changed[service.id]])
-    return Plan(tuple(changed.values()))
-
-
-def _outdated(state: ClusterState) -> Iterator[Service]:
-    for service in possible_sharers(state.services):
-        if (volumes := shared_volumes(state, service)) != service.shared_volumes:
-            yield replace(service, shared_volumes=volumes)
+    while True:  # one service's sharing can lead to another's
+        before = state
+        for service in possible_sharers(state.services):
+            if (volumes := shared_volumes(state, service)) != service.shared_volumes:
+                changed[service.id] = Put(
+                    replace(service, shared_volumes=volumes), "its shared volumes changed"
+                )
+                state = state.with_changes([changed[service.id]])
+        if state is before:
+            return Plan(tuple(changed.values()))
 
 
 def shared_volumes(state: ClusterState, service: Service) -> tuple[SharedVolume, ...]:
@@ -71,9 +71,11 @@ def shared_volumes(state: ClusterState, service: Service) -> tuple[SharedVolume,
     known = {item.name: item.reason for item in service.shared_volumes}
     has_several = not all(map(stays_at_one, versions))
     reasons: dict[str, SharingReason] = {}
-    own = scratch.sources(state, _sample(state, latest, 1)) if is_from_compose(latest.view.labels) else ()
+    dispensable = (
+        scratch.sources(state, _sample(state, latest, 1)) if is_from_compose(latest.view.labels) else ()
+    )
     for name, volume in mounted.items():
-        if name in own:  # no task waits for it
+        if name in dispensable:  # no task waits for it
             continue
         if known.get(name) == "replicas" or (name in known and has_several):
             reasons[name] = "replicas"
@@ -98,22 +100,17 @@ def _reason_to_share(state: ClusterState, service: Service, volume: NamedVolume)
     if any(mount.writable and _asks_for_copies(state, other) for other, mount in others):
         return None
     writers = {other.id for other, mount in others if mount.writable and not other.view.is_job}
-    is_one_folder = is_from_compose(spec.labels)
+    is_compose = is_from_compose(spec.labels)
     reason: SharingReason | None = None
-    if stays_at_one(service):
-        if spec.routes and writers:
-            reason = "writer"
-        elif is_one_folder and others:
-            reason = "mount"
-    elif (
-        spec.routes
-        or any(other.id in writers for other in sharing)
-        or (
-            (is_one_folder or spec.ports or affects_routes(state, service))
-            and not is_database(state, service)
-        )
-    ):
-        reason = "replicas"
+    if not stays_at_one(service):
+        joins = any(other.id in writers for other in sharing)
+        is_wanted = is_compose or spec.ports or affects_routes(state, service)
+        if spec.routes or joins or (is_wanted and not is_database(state, service)):
+            reason = "replicas"
+    elif spec.routes and writers:
+        reason = "writer"
+    elif is_compose and others:
+        reason = "mount"
     return None if reason is None or _is_split(state, service, name) else reason
 
 
@@ -140,14 +137,13 @@ def _is_split(state: ClusterState, service: Service, name: str) -> bool:
     nodes = {item.node_id for item in copies}
     if len(nodes) > 1:
         return True
+    readers = _readers_of_other_copies(state, service, name)
     for item in copies:
         users = [state.service_named(user.service) for user in item.users if user.service != service.name]
         is_foreign = any(users) and len(users) == len(item.users) and not is_from_compose(service.view.labels)
         if is_foreign and not allows(state, _sample(state, service, 1), item.node_id):
             return True
-        if any(
-            not allows(state, task, item.node_id) for task in _readers_of_other_copies(state, service, name)
-        ):
+        if not all(allows(state, task, item.node_id) for task in readers):
             return True
     for slot in range(1, min(service.view.replicas, MAX_SLOTS) + 1):
         task = _sample(state, service, slot)
@@ -159,10 +155,10 @@ def _is_split(state: ClusterState, service: Service, name: str) -> bool:
     return len(nodes) > 1
 
 
-def _readers_of_other_copies(state: ClusterState, service: Service, name: str) -> Iterator[Task]:
+def _readers_of_other_copies(state: ClusterState, service: Service, name: str) -> list[Task]:
     names = {user.service for item in state.volumes_named(name) if item.unwritten for user in item.users}
     others = _other_mounts(state, service, name)
-    return (_sample(state, other, 1) for other, _ in others if other.name in names)
+    return [_sample(state, other, 1) for other, _ in others if other.name in names]
 
 
 def common_volumes(state: ClusterState, service: Service) -> dict[str, NamedVolume]:
