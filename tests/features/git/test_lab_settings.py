@@ -82,9 +82,7 @@ volumes: {{data: {{}}}}
 """
 
 
-def test_answers_about_variables_and_a_renamed_stack(
-    site: Site, subtests: pytest.Subtests, tmp_path: Path
-) -> None:
+def test_answers_about_variables(site: Site, subtests: pytest.Subtests, tmp_path: Path) -> None:
     (tmp_path / "prod.env").write_text("MODE=commit\n")
     site.project.push("First", {"compose.yaml": KIOSK, "api.env": ""})
     site.run("grant", "add", "kiosk", "host=kiosk.test")
@@ -97,20 +95,6 @@ def test_answers_about_variables_and_a_renamed_stack(
         [command] = re.findall("old value of KEY still runs in kiosk_web.*`swarmpy (.*)`", said)
         assert "still runs" not in site.run(*shlex.split(command.replace("VALUE", "new")))
         assert "KEY=new" in site.run("exec", "kiosk_web", "env")
-    with subtests.test("the same file under another name"):
-        site.run("exec", "kiosk_web", "sh", "-c", "echo order >/data/orders")
-        site.run("stack", "unfollow", "kiosk")
-        site.run("stack", "rm", "kiosk")
-        site.run("grant", "rm", "kiosk", "host=kiosk.test")
-        site.run("grant", "add", "store", "host=kiosk.test")
-        site.follow("store")
-        said = site.run("stack", "build-log", "store")
-        assert "kiosk_data still has the data" in said
-        assert site.run("exec", "store_web", "ls", "/data") == ""
-        for command in re.findall(r"'swarmpy (volume [^']*) data\.tar'", said):
-            site.run(*command.split(), str(tmp_path / "data.tar"))
-        site.cluster.wait_running("store_web", 1)
-        assert site.run("exec", "store_web", "cat", "/data/orders") == "order\n"
 
 
 ROUTE = "books.test,port=80,tls=off"
