@@ -131,12 +131,13 @@ def of_stack(state: ClusterState, stack: str) -> list[Choices]:
     return list(filter(is_own, state.choices))
 
 
-def after_update(state: ClusterState, old: Service, new: Service) -> Admitted:
+def after_update(state: ClusterState, new: Service) -> Admitted:
     """End `scratch` where another mount takes the place of the one that it was chosen for."""
     key = f"service/{new.name}"
     stored = set(unpacked(state.choices.get(key)))
-    paths = scratch.replaced_paths(state, old, new) if stored and gate_is_open(state) else []
-    if not (ended := [one for path in paths if (one := Choice(kinds.SCRATCH, new.name, path)) in stored]):
+    paths = scratch.replaced_paths(state, new.name, new.view.task_template.container)
+    ended = [Choice(kinds.SCRATCH, new.name, path) for path in paths]
+    if not (stored.intersection(ended) and gate_is_open(state)):
         return [], Result()
     warnings = (
         f"the new mount at {one.value} is data: if it is scratch too, run "

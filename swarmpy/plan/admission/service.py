@@ -145,7 +145,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
     stored = replace(stored, shared_volumes=updated.shared_volumes, hides_dotfiles=not gate_is_open(state))
     if service.active_canary and stored.canary and stored.canary.state == "promoted":
         warnings += (f"the canary of service {service.name} is promoted, because its label was removed",)
-    ended, outcome = choices.after_update(state, service.requested, updated)
+    ended, outcome = choices.after_update(state, updated)
     return [Put(stored, "service update"), *ended], Result(
         id=service.id, warnings=warnings + outcome.warnings + service_warnings(state, service, updated)
     )

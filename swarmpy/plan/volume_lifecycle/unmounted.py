@@ -4,10 +4,12 @@ import posixpath
 from itertools import pairwise
 
 from swarmpy.model import databases
+from swarmpy.model.choices import SCRATCH
 from swarmpy.model.images import repository_of
 from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
+from swarmpy.plan.lookup.choices import values
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.state.cluster_state import ClusterState
 
@@ -23,6 +25,8 @@ def findings(state: ClusterState, service: Service) -> list[tuple[str, str]]:
     writable = (mount for mount in container.mounts if not mount.read_only)
     has_folder = any(mount.type != "bind" or not posixpath.splitext(mount.target)[1] for mount in writable)
     if not directory or has_folder or task.status.image_volumes or _saves_nothing(task):
+        return []
+    if values(state, SCRATCH, service.name):
         return []
     fix = f"mount a named volume at its data directory, usually {directory}, or a tmpfs if it is only a cache"
     return [(f"{name} has no mount for its data, which is lost whenever its task is replaced", fix)]

@@ -11,7 +11,7 @@ from swarmpy.model import databases, storage
 from swarmpy.model.choices import SCRATCH
 from swarmpy.model.images import repository_of
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Service, Task, VolumeUser
+from swarmpy.model.objects import Task
 from swarmpy.model.specs import ContainerSpec, Mount
 from swarmpy.plan.lookup.choices import is_chosen, values
 from swarmpy.plan.volumes.affinity import sharers
@@ -155,12 +155,14 @@ def obstacles(state: ClusterState, name: str, paths: Collection[str]) -> Iterato
             yield f"a constraint may still keep {name} with {mount.source}: deploy its stack again"
 
 
-def replaced_paths(state: ClusterState, old: Service, new: Service) -> list[str]:
-    """Return the paths that are called scratch, and at which an update puts another mount for data."""
-    kept = (one.kept_for for one in state.volumes_of(VolumeUser(old.name, 1)) if one.kept_for)
-    before = {purpose.path: "" for purpose in kept}
-    before |= {posixpath.normpath(one.target): one.source for one in old.view.task_template.container.mounts}
-    mounts = (one for one in new.view.task_template.container.mounts if one.may_store_data)
-    after = {posixpath.normpath(one.target): one.source for one in mounts}
-    chosen = values(state, SCRATCH, new.name)
-    return [path for path in chosen if path in before and path in after and before[path] != after[path]]
+def replaced_paths(state: ClusterState, service: str, container: ContainerSpec) -> list[str]:
+    """Return the paths that are called scratch, and at which an update to `container` puts a new mount.
+
+    The choice was made for what was there before, so it ends.
+    """
+    chosen = values(state, SCRATCH, service)
+    if not chosen or (old := state.service_named(service)) is None:
+        return []
+    before = {(one.source, one.target) for one in old.requested.view.task_template.container.mounts}
+    added = (one for one in container.mounts if one.may_store_data and (one.source, one.target) not in before)
+    return sorted({posixpath.normpath(one.target) for one in added}.intersection(chosen))

@@ -203,7 +203,7 @@ def test_no_snapshot_is_advised_for_a_volume_that_it_would_leave_out(reason):
     mounts = {"image": [], "label": [labelled], "pattern": [mount("cache-1")], "anonymous": [mount("c" * 64)]}
     cluster.deploy(stateful(mounts=mounts[reason]) if mounts[reason] else image_volumes.cache())
     if reason == "image":
-        image_volumes.report(cluster)
+        image_volumes.report(cluster, path="/var/cache/app")
     settings = SnapshotSettings(repository=REPOSITORY, exclude=("cache-*",))
     cluster.put(Put(replace(cluster.state.cluster, snapshots=settings)))
     assert [item.health for item in protections(cluster.now, cluster.state).values()] == ["excluded"]

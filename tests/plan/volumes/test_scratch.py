@@ -116,8 +116,12 @@ def test_a_volume_that_another_service_mounts_stays_data():
     assert cluster.where() == []
 
 
-def test_the_choice_ends_when_another_mount_takes_the_path():
-    cluster = started("image")
+@pytest.mark.parametrize("has_image_volume", [True, False])
+def test_the_choice_ends_when_a_new_mount_takes_the_path(has_image_volume):
+    cluster = SharingHarness()
+    cluster.deploy(spec("db", image="redis:7"))
+    if has_image_volume:
+        report(cluster)
     choose(cluster)
     named = stateful(image="redis:7", mounts=[MOUNTS["named"]])
     assert "swarmpy set db scratch=/data" in " ".join(cluster.deploy(named))

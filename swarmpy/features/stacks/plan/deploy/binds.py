@@ -4,6 +4,7 @@ A read-only source in the project is sent with the release if nodes lack it (del
 service gets a constraint on `node.id` (bind_placement.py).
 """
 
+import posixpath
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -99,8 +100,11 @@ def _leave_out_scratch(state: ClusterState, service: ServiceBinds, services: lis
         one.spec for one in services if one is not service and not one.spec.mode.api_name.startswith("global")
     )
     theirs = [mount.source for spec in others for mount in checked_mounts(spec)]
-    for mount in scratch.folders(state, service.spec.name, service.spec.task_template.container):
-        if mount in service.mounts and not storage.reaches(theirs, mount.source):
+    name, container = service.spec.name, service.spec.task_template.container
+    ending = scratch.replaced_paths(state, name, container)
+    for mount in scratch.folders(state, name, container):
+        is_lasting = posixpath.normpath(mount.target) not in ending
+        if is_lasting and mount in service.mounts and not storage.reaches(theirs, mount.source):
             service.mounts.remove(mount)
 
 
