@@ -12,7 +12,6 @@ from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import endpoint_view, service_view
-from swarmpy.plan.access.ownership import specs_of
 from swarmpy.plan.http_routes.pages import pages_of
 from swarmpy.plan.http_routes.versions import versioned_endpoints
 from swarmpy.plan.levels import gate_is_open
@@ -57,7 +56,9 @@ def _private_files(state: ClusterState, service: Service) -> tuple[str, ...]:
     """Return the names to hide. Until an update has ended, the tasks of the previous spec serve too."""
     if not gate_is_open(state):
         return ()
-    specs = specs_of(service)
+    specs = [service.view]
+    if canary := service.active_canary:
+        specs.append(service_view(canary.spec))
     if service.previous_spec and private_files.LABEL in service.previous_spec:
         live = (task for task in state.tasks_of(service.id) if holds_resources(task.status.state))
         if any(task.spec_version != service.spec_version for task in live):
