@@ -81,6 +81,8 @@ def obstacle(
         if key not in stored:
             if item.is_written and item.since < began_at and not is_undo:
                 return f"the snapshot lacks {what}"
+        elif (volume := state.volume_on(*key)) and volume.kept_for and volume.left_by and not volume.users:
+            return f"service {volume.kept_for.service} has a new volume in place of {what}"
         elif item.others and not item.stays:
             return f"service {item.others} of another stack writes to {what} too"
         elif item.has_project and not item.stays and not is_undo:

@@ -10,17 +10,20 @@ from swarmpy.features.snapshots.plan.selection import select, with_folder
 from swarmpy.model.errors import PermissionDenied
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import (
+    ImageVolume,
     Release,
     Repository,
     SnapshotSettings,
     StackGrants,
     User,
+    VolumeUser,
 )
 from swarmpy.model.storage import MAX_BIND_BYTES
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.access.commands import check_rolled_back
 from swarmpy.plan.releases import coverage
 from swarmpy.plan.volumes import folders
+from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state.changes import Put
 from tests.plan.volumes.harness import SharingHarness, mount, stateful
 
@@ -104,6 +107,13 @@ def test_a_folder_that_another_stack_writes_to_blocks(other):
 def test_another_stacks_volume_that_is_only_read_stays():
     reader = service("shop_app", UPLOADS, mount("posts") | {"Target": "/posts", "ReadOnly": True})
     assert outcome(cluster(service("blog_app", mount("posts")), reader)) == {"uploads"}
+
+
+def test_an_images_volume_that_its_slot_has_given_up_blocks():
+    h = cluster(service("shop_app", UPLOADS))
+    left = {"kept_for": ImageVolume("shop_app", "/state"), "left_by": (VolumeUser("shop_app", 1),)}
+    h.put(Put(replace(new_volume(h.state, "old", NODE), **left)))
+    assert "shop_app has a new volume in place of volume old" in outcome(h, extra=["old"])
 
 
 def test_network_storage_blocks_because_no_snapshot_has_it():
