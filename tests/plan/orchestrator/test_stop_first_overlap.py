@@ -8,7 +8,6 @@ from swarmpy.plan.rebalance import planner
 from swarmpy.sim.checkers import invariants
 from tests.plan.oracle import checked_planner
 from tests.plan.orchestrator.routed_site import Site
-from tests.plan.rebalance_harness import no_image_volumes
 
 STOP_FIRST = {
     "UpdateConfig": {"Order": "stop-first", "Parallelism": 1},
@@ -94,7 +93,7 @@ def test_a_rebalance_has_a_standby_task_only_until_it_ends():
     for task in site.live("web"):
         site.start(task)
     site.set_node("b", availability="active")
-    site.submit(planner.as_command(planner.plan_all(site.state, no_image_volumes(site.state))))
+    site.submit(planner.as_command(planner.plan_all(site.state)))
     site.start(site.newest())
     assert len(site.running("web")) == 3
     site.replicas = 3
