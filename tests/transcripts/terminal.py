@@ -127,7 +127,6 @@ async def _inspect(_sources, path, *, details=True):
 _OUTSIDE = [
     (image_registry, "_describe", _look_up),
     (SimBindSources, "inspect", _inspect),
-    (SimBindSources, "examine", _inspect),
     (progress, "SILENCE", math.inf),
 ]
 """The registry has every image, and the nodes have no bind source but the files in /etc. A wait prints no lines
