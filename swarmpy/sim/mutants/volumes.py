@@ -27,7 +27,12 @@ def _remote_writer_ignored() -> list[Patch]:
     return [(writers, "remote_writers", lambda *_: iter(()))]
 
 
-@bug("partition-taken-for-death", "a database on NFS starts beside one that is cut off", scenario="volumes")
+@bug(
+    "partition-taken-for-death",
+    "a database on NFS starts beside one that is cut off",
+    scenario="volumes",
+    faults=("partition",),
+)
 def _partition_taken_for_death() -> list[Patch]:
     return [(writers, "is_cut_off", lambda *_: False)]
 
