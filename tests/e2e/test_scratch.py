@@ -37,7 +37,7 @@ def test_a_redis_waits_for_its_queues_until_they_are_called_scratch(tmp_path):
             cluster.exec_on(node, "mount", "-t", "tmpfs", "tmpfs", "/srv")
         redis = push(cluster, tmp_path, "redis:7", "VOLUME /data")
         postgres = push(cluster, tmp_path, "postgres:18", "VOLUME /var/lib/postgresql")
-        user = Deployer(cluster, tmp_path, "shop", "bind=/srv/logs")
+        user = Deployer(cluster, tmp_path, "shop", "bind=/srv/logs", "managers")
         assert "there is no service shop_redis" in user.run("set", "shop_redis", "scratch=/app/logs")
         services = {
             "redis": idle(redis, "node.role==worker", "/srv/logs:/app/logs"),
