@@ -142,7 +142,9 @@ async def before_release(control: Control, need: Need) -> Kept:
             f"because it could not be undone. To go on without a snapshot, {cure}"
         )
     direct = [one.name for one in kept.volumes if one.method == ss.DIRECT]
-    kept.warnings += (f"{name} can go back only once its node has room for a second copy" for name in direct)
+    kept.warnings += (
+        f"the snapshot of {name} can be restored only with room for a second copy" for name in direct
+    )
     return kept
 
 

@@ -136,7 +136,7 @@ class Shop(ClusterHarness):
         async def refuse(*_, **__):
             raise ResticError("connection refused")
 
-        self.monkeypatch.setattr(self.restic, "snapshots", refuse)
+        self.monkeypatch.setattr(type(self.restic), "snapshots", refuse)  # the leader has a copy of it
 
     def break_uploads(self, tag="volume"):
         backup = self.restic.backup
