@@ -95,7 +95,8 @@ def test_each_replica_keeps_its_volume_and_start_first_gets_a_new_one(cluster: C
     cluster.swarmpy("service", "create", "-q", "--name", "many", "--replicas", "2", *QUICK, one)
     for slot in (1, 2):
         shell(cluster, f"many.{slot}", f"echo slot{slot} >/state/file")
-    wait_until(lambda: cluster.swarmpy("volume", "ls").stdout.count("many.") == 2, 30, "both are kept")
+    users = ("volume", "ls", "--format", "{{.Users}}")
+    wait_until(lambda: cluster.swarmpy(*users).stdout.split().count("many") == 2, 30, "both are kept")
     cluster.swarmpy("service", "update", "-q", "--image", two, "many")
     assert content() == [["slot1", "2"], ["slot2", "2"]]
     said = cluster.swarmpy("service", "update", "-q", "--update-order", "start-first", "--image", one, "many")
@@ -173,5 +174,4 @@ def test_release_stops_for_a_sqlite_database_outside_the_mounts(cluster: Cluster
     assert hidden.stdout == ""
     cluster.swarmpy("stack", "rm", "notes")
     wait_removed(cluster, "notes_app")
-    cluster.swarmpy("set", "--rm", "notes_app", "keep", "scratch")
     cluster.swarmpy("volume", "rm", "--force", "notes_data", name)
