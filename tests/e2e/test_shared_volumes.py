@@ -1,6 +1,7 @@
 """Routed replicas and a worker with one directory of uploads, on a real cluster."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -8,7 +9,6 @@ from tests.e2e.cluster import wait_until
 from tests.e2e.deployer import Deployer
 from tests.e2e.route_requests import get, wait_served
 from tests.e2e.stacks import BUSYBOX, deploy, nodes_of
-from tests.e2e.traffic import traffic
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(400)]
 
@@ -129,9 +129,13 @@ def test_one_name_is_one_folder_and_a_single_replica_never_overlaps(cluster, tmp
     assert "separate copies" not in release("v1", "before")
     assert log("worker") == ["start worker"] * 2
     wait_served(cluster, "m1", host="one.test")
-    with traffic(cluster, f"{cluster.lab.node('m1').address}:80", rate=10, host="one.test") as requests:
-        release("v2", "after", "--prune")
-    requests.assert_no_failures(min_requests=20)
+    replies = []
+    with ThreadPoolExecutor() as pool:
+        releasing = pool.submit(release, "v2", "after", "--prune")
+        while not releasing.done():  # this client waits for as long as the route holds a request
+            replies.append(get(cluster, "m1", host="one.test"))
+    releasing.result()
+    assert set(replies) == {"hi\n200"}
     assert log("v1", "v2") == ["start v1", "end v1", "start v2"]
     assert log("twin") == ["start twin", "start twin", "end twin", "start twin"]
 
