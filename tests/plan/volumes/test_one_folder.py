@@ -139,13 +139,13 @@ def test_a_reader_that_its_constraints_keep_on_its_own_copy_keeps_it(cluster):
 
 
 def test_a_file_scales_a_single_writer_and_a_command_needs_the_flag(cluster):
-    cluster.deploy_stack(web(), worker())
+    cluster.deploy_stack(web(), worker(2))
     with pytest.raises(FailedPrecondition, match=r"--volume-affinity shared --replicas 3 web'$"):
         scale(cluster, "web", 3)
-    cluster.deploy_stack(web(3), worker())
+    cluster.deploy_stack(web(3), worker(2))
     for replicas in (1, 0, 2):
         scale(cluster, "web", replicas)
-    assert cluster.where("web") == cluster.where("worker") * 2
+    assert cluster.where("web") == cluster.where("worker")
 
 
 def test_a_file_cannot_spread_a_single_writer_over_empty_copies(cluster):

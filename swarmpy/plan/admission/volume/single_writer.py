@@ -23,7 +23,9 @@ def check(state: ClusterState, old: Service, new: Service, *, is_from_file: bool
     Compose file asks for that. Raises FailedPrecondition.
     """
     is_compose = is_from_compose(new.view.labels)
-    accepted = {name for name in new.shared_names if (is_from_file and is_compose) or _is_shared(state, name)}
+    accepted = {
+        name for name in new.shared_names if (is_from_file and is_compose) or _is_shared(state, old, name)
+    }
     if affinity.affinity_of(state, new) == AUTO and (risk := _risk(state, old, new, accepted)):
         count = "" if new.view.is_global else f" --replicas {new.view.replicas}"
         needs_label = stack_of(new) and (is_from_file or not is_compose)
@@ -35,11 +37,14 @@ def check(state: ClusterState, old: Service, new: Service, *, is_from_file: bool
         )
 
 
-def _is_shared(state: ClusterState, name: str) -> bool:
-    """Return whether a service's replicas have shared the volume, or its label says that they can."""
-    volumes = (
-        item for one in affinity.shared_by(state.services).get(name, ()) for item in one.shared_volumes
-    )
+def _is_shared(state: ClusterState, service: Service, name: str) -> bool:
+    """Return whether the service's replicas or its label have shared the volume. Outside Compose, those of
+    another service count too.
+    """
+    sharing = affinity.shared_by(state.services).get(name, ())
+    if is_from_compose(service.view.labels):
+        sharing = [service]
+    volumes = (item for one in sharing for item in one.shared_volumes)
     return any(item.name == name and item.reason in ("label", "replicas") for item in volumes)
 
 
