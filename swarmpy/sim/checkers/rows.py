@@ -8,7 +8,11 @@ The scenario's invariants:
 - `exact-rows`: a command gives the rows that it promised, or changes nothing.
 - `way-back`: replaced rows have one way back. It works for a week and 10 releases, unless the user is
   notified of its loss.
-- `no-lost-row`: no other volume loses an acknowledged row.
+- `no-lost-row`: no other volume loses an acknowledged row, so no task starts without its data. Only a slot
+  of several replicas may leave its image's `VOLUME` behind, for another node after a fault.
+- `one-folder`: all writers of a volume have the same copy.
+- `one-version`: two tasks of a single replica never write at once.
+- `whole`: a snapshot that is listed as complete has the rows of all of its stack's volumes.
 - `one-instant`: a stack never runs on half of a rollback.
 - `migrated`: a deployment runs the migration that restored data lacks, and no image starts whose job failed.
 - `clone`: a clone runs the code of its time, and no job again. One that fails leaves no volume.
@@ -18,7 +22,7 @@ The scenario's invariants:
 
 import math
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass, field
 
 from swarmpy.sim.fakes.environment import Simulation
@@ -93,6 +97,8 @@ class Ledger:
         self.skipped = 0.0
         self.clones: dict[str, str] = {}
         """By stack, the one whose rows it may have too."""
+        self.abandoned: set[str] = set()
+        """The volumes that a slot has left behind. Nothing is promised of them any more."""
         self._versions: dict[str, list[Version]] = defaultdict(lambda: [Version(-math.inf, b"")])
         self._replacements: list[Replacement] = []
 
@@ -117,11 +123,14 @@ class Ledger:
         if not _only_unacknowledged_lost(last.content, content):
             self._replacements.append(Replacement(volume, last.content, content, last.at, self.now))
 
-    def write(self, volume: str, row: bytes) -> bytes:
-        """Record a new row, and return the volume's content with it."""
-        content = self.content(volume) + row + b"\n"
-        self._versions[volume].append(Version(self.now, content))
-        return content
+    def write(self, volume: str, row: bytes) -> None:
+        """Record a new row."""
+        self._versions[volume].append(Version(self.now, self.content(volume) + row + b"\n"))
+
+    def lacking(self, volumes: Iterable[str], stored: Set[bytes], start: float, end: float) -> list[str]:
+        """Return the volumes of which `stored` has no content from between these times."""
+        kept = (one for one in volumes if one not in self.abandoned)
+        return [one for one in kept if stored.isdisjoint(self.between(one, start, end))]
 
     def between(self, volume: str, start: float, end: float = math.inf) -> frozenset[bytes]:
         """Return each content that the volume had from `start` until just before `end`."""
@@ -145,7 +154,7 @@ class Ledger:
     def take_replacements(self) -> list[Replacement]:
         """Return the replacements since the last call."""
         taken, self._replacements = self._replacements, []
-        return taken
+        return [one for one in taken if one.volume not in self.abandoned]
 
     def check_outcome(
         self, promised: Contents, replacements: list[Replacement], start: float, *, succeeded: bool
@@ -158,6 +167,7 @@ class Ledger:
             elif one.new not in promised[one.volume]:
                 yield "exact-rows", f"{change}, instead of {describe_all(promised[one.volume])}"
         missed = [name for name, wanted in promised.items() if wanted.isdisjoint(self.between(name, start))]
+        missed = [name for name in missed if name not in self.abandoned]
         if missed and succeeded:
             yield (
                 "exact-rows",

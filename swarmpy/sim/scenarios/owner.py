@@ -60,13 +60,13 @@ class OwnerScenario(OperatedScenario):
         self._nemesis = Nemesis(sim, ())
         self._pids = count(100)
         self._written_at = 0.0
-        self._is_recovering = False
-        """Whether a fault has struck since the cluster was last at rest."""
         ledger = Ledger(sim)
         self._applications = Applications(sim, ledger)
         self.owner = CloningOwner(sim, sim.make_rng("owner"), self, ledger, self._applications)
 
     def _check(self) -> None:
+        if any(one.restart_on_heal and not one.running for one in self.sim.machines.values()):
+            self._applications.is_disturbed = True
         if self.sim.loop.now >= self._written_at + WRITE_INTERVAL:
             self._written_at = self.sim.loop.now
             self._applications.write_rows()
@@ -120,26 +120,24 @@ class OwnerScenario(OperatedScenario):
         name = rng.choice(self._faults)
         self.sim.trace.emit("nemesis", name)
         if undo := REGISTRY[name].inject(self.sim, None, rng):
-            self._nemesis.injected[name] = self._nemesis.injected.get(name, 0) + 1
+            self._nemesis.injected[name] += 1
+            self._applications.is_disturbed = True
             await asyncio.sleep(rng.uniform(1.0, 15.0))
             undo()
-            self._is_recovering = True
 
     async def settle(self) -> None:
         """End all faults, and wait until nothing has been under way for a moment."""
-        is_recovering = self._is_recovering or any(
-            not one.running for one in self.sim.machines.values() if one.restart_on_heal
-        )
-        self._is_recovering = False
+        self._check()
         self.sim.heal()
         deadline = self.sim.loop.now + SETTLE_TIMEOUT
         quiet_since = self.sim.loop.now
-        while self.sim.loop.now < quiet_since + (5.0 if is_recovering else 1.0):
+        while self.sim.loop.now < quiet_since + (5.0 if self._applications.is_disturbed else 1.0):
             await asyncio.sleep(0.5)
             if problem := next(self._unsettled(), None):
                 quiet_since = self.sim.loop.now
                 if quiet_since > deadline:
                     self.sim.report_violation("not-stuck", f"{SETTLE_TIMEOUT:g} s after a command: {problem}")
+        self._applications.is_disturbed = False
 
     def _unsettled(self) -> Iterator[str]:
         state = self._state
@@ -155,17 +153,16 @@ class OwnerScenario(OperatedScenario):
             if not service.view.is_job and not self._is_at_rest(service):
                 yield f"service {service.name} does not run"
         for shop in self.owner.shops:
-            if not history.service_names(state, shop.name) and self._applications.running(shop.name, "db"):
+            if not history.service_names(state, shop.name) and self._applications.running(f"{shop.name}_db."):
                 yield f"stack {shop.name} is removed, and still runs"
 
     def _is_at_rest(self, service: Service) -> bool:
         """Return whether the service runs, or has a reason not to."""
-        tasks = sorted(self._state.tasks_of(service.id), key=lambda task: task.created_at)
-        stack, _, name = service.name.rpartition("_")
-        running = [
-            one for _, one in self._applications.running(stack, name) if not one.image.startswith(BAD_WEB)
-        ]
-        if running and any(task.status.state is task.desired is TaskState.RUNNING for task in tasks):
+        containers = self._applications.running(f"{service.name}.")
+        good = {one.task_id for _, one in containers if not one.image.startswith(BAD_WEB)}
+        tasks = (task for task in self._state.tasks_of(service.id) if task.id in good)
+        running = sum(task.status.state is task.desired is TaskState.RUNNING for task in tasks)
+        if running >= service.view.replicas:
             return True
         is_paused = service.update is not None and "paused" in service.update.state
         return is_paused and service.view.task_template.container.image.startswith(BAD_WEB)

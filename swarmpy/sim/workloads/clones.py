@@ -1,18 +1,16 @@
 """The owner's clones: made from the present or from a snapshot, deployed to, overwritten and taken back."""
 
-import asyncio
 import math
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from swarmpy.sim.checkers.rows import Contents
-from swarmpy.sim.workloads.owner import FAULT_RATE, OWNER, Owner
+from swarmpy.sim.workloads.owner import OWNER, SNAPSHOT_ID, Owner
 from swarmpy.sim.workloads.shops import Code, Shop
 
 CLONE = "trial"
 """The name of the clone, which the deployer has too."""
 _WAY_BACK = re.compile(rf"swarmpy stack rollback --data --to \d+ {CLONE}")
-_SNAPSHOT_ID = re.compile(r"\b[Ss]napshot ([0-9a-z]{12,25})\b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,9 +29,10 @@ class CloningOwner(Owner):
     async def rehearse(self) -> None:
         """Go through a clone's life. The source must notice none of it."""
         shop = self._rng.choice(self.shops)
-        clone = Shop(CLONE, shop.user, shop.is_routed)
+        clone = replace(shop, name=CLONE)
         self._ledger.clones[clone.name] = shop.name
-        await self._cluster.run_cli(OWNER, f"swarmpy grant add {CLONE} host={CLONE}.test")
+        pinned = " managers" if shop.folders else ""  # the clone inherits the constraints for them
+        await self._cluster.run_cli(OWNER, f"swarmpy grant add {CLONE} host={CLONE}.test{pinned}")
         await self._release_once(shop, {}, may_disturb=False)
         past = await self._note_past(shop)
         await self._release_once(shop, {}, may_disturb=False)
@@ -68,7 +67,7 @@ class CloningOwner(Owner):
     async def _note_past(self, shop: Shop) -> _Past | None:
         start = self._ledger.now
         result = await self._run(OWNER, "swarmpy snapshot create", {}, may_disturb=False)
-        found = _SNAPSHOT_ID.search(result.output.text)
+        found = SNAPSHOT_ID.search(result.output.text)
         if not found or result.output.code:
             return None
         return _Past(found[1], start, self._ledger.now, self._releases[shop.name].code)
@@ -82,22 +81,21 @@ class CloningOwner(Owner):
         command = (
             f"swarmpy stack clone --quiet {flags}{f'--at {past.id} ' if past else ''}{shop.name} {CLONE}"
         )
-        is_disturbed = may_disturb and self._rng.random() < FAULT_RATE
-        running = asyncio.create_task(self._cluster.run_cli(shop.user, command))
-        if is_disturbed:
-            await self._cluster.strike()
-        output = await running
-        await self._cluster.settle()
+        output, is_disturbed = await self._attempt(shop.user, command, b"", may_disturb)
         if output.code and not is_disturbed:
             self._violate("not-stuck", f"'{command}' failed: {output.text}")
         sources = dict(zip(clone.volumes, shop.volumes, strict=True))
+        sources.pop(f"{CLONE}_spool2", None)  # a clone has one replica
+        ledger.abandoned.update(own for own, source in sources.items() if source in ledger.abandoned)
         window = (past.start, past.end) if past else (start, math.inf)
         promised = {own: ledger.between(source, *window) for own, source in sources.items()}
         replacements = self._check(command, promised, start, succeeded=not output.code)
         if not ledger.coexisted({sources[one.volume]: one.new for one in replacements}):
             self._violate("one-instant", f"'{command}' has copied the volumes as of different times")
         stored = (name for machine in self._sim.machines.values() for name in machine.volumes.content)
-        if not self._applications.is_serving(clone.name) and (left := sources.keys() & set(stored)):
+        if not self._applications.is_serving(clone.name) and (
+            left := [one for one in stored if CLONE in one]
+        ):
             self._violate("clone", f"'{command}' has left {min(left)} behind")
         self.counts["clones"] += bool(replacements)
         found = _WAY_BACK.search(output.text)

@@ -5,7 +5,7 @@ import math
 import random
 import re
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Any, Protocol
@@ -14,7 +14,7 @@ from swarmpy.sim.checkers.rows import DAY, WEEK, Contents, Ledger, Replacement, 
 from swarmpy.sim.fakes.environment import SimMachine, Simulation
 from swarmpy.sim.fakes.terminal import Output
 from swarmpy.sim.runtime.clock import EPOCH_NS
-from swarmpy.sim.workloads.shops import BAD_JOB, BAD_WEB, VOLUMES, Applications, Code, Shop, migration_of
+from swarmpy.sim.workloads.shops import BAD_JOB, BAD_WEB, LAYOUTS, Applications, Code, Shop, migration_of
 
 OWNER, DEPLOYER = "root", "dana"
 LOOKALIKE = "acme_prod"
@@ -31,12 +31,14 @@ _IMPORTED = b" imported"
 _COMMITS: tuple[dict[str, str], ...] = ({}, {}, {"job": BAD_JOB}, {"job": BAD_JOB}, {"web": BAD_WEB})
 """The images that are broken in a commit."""
 _ROLLBACK = re.compile(r"swarmpy stack rollback --data --to \d+(?: acme\w*)+")
-_RESTORE = re.compile(r"swarmpy snapshot restore(?: --overwrite| --(?:at|from|node) [\w:-]+)+ (acme\w+)")
+_RESTORE = re.compile(
+    r"swarmpy snapshot restore(?: --overwrite| --(?:at|from|node) [\w:-]+)+ ([a-z\d/][\w/.-]*\w)"
+)
 _RESTORE_NODE = re.compile(r"swarmpy snapshot restore --from \w+(?=')")
 _UNCHANGED = re.compile(r"has not changed|Nothing was changed")
 _CHECKPOINT = re.compile(r"'(swarmpy service restore \w+)' to return to the image and the data of (.*?) UTC")
 _GONE = re.compile(r"snapshot.* (erased|lost)\b", re.IGNORECASE)
-_SNAPSHOT_ID = re.compile(r"\b[Ss]napshot ([0-9a-z]{12,25})\b")
+SNAPSHOT_ID = re.compile(r"\b[Ss]napshot ([0-9a-z]{12,25})\b")
 
 
 class Cluster(Protocol):
@@ -75,6 +77,8 @@ class _Releases:
     undo: WayBack | None = None
     """What a plain `rollback --data` must give, or None if the manual leaves that open."""
     is_failing: bool = False
+    deployed_at: float = math.inf
+    """Since when the stack has had all its volumes."""
 
 
 class Owner:
@@ -93,9 +97,10 @@ class Owner:
         self._cluster = cluster
         self._ledger = ledger
         self._applications = applications
+        layout = LAYOUTS[int(sim.seed) % len(LAYOUTS)]
         self.shops = [
-            Shop("acme", DEPLOYER, is_routed=rng.random() < 0.5),
-            Shop(rng.choice((LOOKALIKE, "acmeblog")), OWNER, is_routed=rng.random() < 0.5),
+            Shop("acme", DEPLOYER, is_routed=rng.random() < 0.5, layout=layout),
+            Shop(rng.choice((LOOKALIKE, "acmeblog")), OWNER, is_routed=rng.random() < 0.5, layout=layout),
         ]
         self._favourite = rng.choice(self.shops)
         self._releases = {shop.name: _Releases() for shop in self.shops}
@@ -123,15 +128,22 @@ class Owner:
         run = self._cluster.run_cli
         delegated, own = self.shops
         await run(OWNER, f"swarmpy notify add {RECEIVER}")
-        await run(OWNER, "swarmpy grant add acme host=acme.test")
+        binds = "".join(f" bind={path}" for path in delegated.folders.values())
+        pinned = " managers" if binds else ""  # a new folder goes to the manager
+        await run(OWNER, f"swarmpy grant add acme host=acme.test{binds}{pinned}")
         if self._rng.random() < 0.3:
-            await run(OWNER, f"swarmpy volume import --node m1 {own.volumes[0]} -", self._new_archive(own))
+            volume = next(one for one in own.volumes if one not in own.folders)
+            await run(OWNER, f"swarmpy volume import --node m1 {volume} -", self._new_archive(own))
         deploying = asyncio.create_task(self._deploy(own))
         await asyncio.sleep(1)
         await self._cluster.create_deployer()
+        if binds:  # a clone lets it read them
+            await run(OWNER, f"swarmpy user update --grant-add exec {DEPLOYER}")
         await asyncio.gather(deploying, self._deploy(delegated))
         await self._cluster.settle()
         self._ledger.take_replacements()
+        for releases in self._releases.values():
+            releases.deployed_at = self._ledger.now
         await run(OWNER, "swarmpy snapshot create")
 
     async def step(self) -> None:
@@ -140,6 +152,8 @@ class Owner:
         if self._favourite in self.shops and self._rng.random() < 0.6:
             shop = self._favourite
         await self._rng.choice(self._steps)(shop)
+        if shop in self.shops:
+            await self._check_snapshots(shop)
 
     async def finish(self, count: int) -> None:
         """Perhaps lose a worker, follow some of the ways back that are left, and return a stack to a time."""
@@ -149,20 +163,27 @@ class Owner:
         for way in self._rng.sample(self._ways_back, min(count, len(self._ways_back))):
             await self._follow(way, may_disturb=False)
         await self._return_to_time(self._rng.choice(self.shops))
+        for shop in self.shops:
+            await self._check_snapshots(shop)
 
     # ------------------------------------------------------------ commands
 
-    async def _run(
-        self, user: str, command: str, promised: Contents, stdin: bytes = b"", *, may_disturb: bool = True
-    ) -> Result:
-        """Run a command, perhaps under a fault. It must replace what is `promised`, or nothing."""
-        start = self._ledger.now
+    async def _attempt(self, user: str, command: str, stdin: bytes, may_disturb: bool) -> tuple[Output, bool]:
+        """Run a command until the cluster is at rest. Return its output, and whether a fault has struck."""
         is_disturbed = may_disturb and self._rng.random() < FAULT_RATE
         running = asyncio.create_task(self._cluster.run_cli(user, command, stdin))
         if is_disturbed:
             await self._cluster.strike()
         output = await running
         await self._cluster.settle()
+        return output, is_disturbed
+
+    async def _run(
+        self, user: str, command: str, promised: Contents, stdin: bytes = b"", *, may_disturb: bool = True
+    ) -> Result:
+        """Run a command, perhaps under a fault. It must replace what is `promised`, or nothing."""
+        start = self._ledger.now
+        output, is_disturbed = await self._attempt(user, command, stdin, may_disturb)
         replacements = self._check(command, promised, start, succeeded=output.code == 0)
         is_denied = not is_disturbed or _UNCHANGED.search(output.text)
         if replacements and output.code and is_denied:
@@ -182,7 +203,8 @@ class Owner:
         self._sim.report_violation(rule, text)
 
     def _remember(self, shop: Shop, command: str, contents: Contents, source: str) -> WayBack:
-        way = WayBack(command, shop.user, shop.name, contents, self._ledger.now, source=source)
+        user = OWNER if " /" in command else shop.user  # only an admin may restore a folder on its own
+        way = WayBack(command, user, shop.name, contents, self._ledger.now, source=source)
         self._ways_back.append(way)
         return way
 
@@ -195,9 +217,10 @@ class Owner:
             self._remember(shop, command[0], lost, "a rollback")
             return
         for volume, contents in lost.items():
-            commands = {found[0] for found in _RESTORE.finditer(text) if found[1] == volume}
+            source = self._applications.source_of(volume)
+            commands = {found[0] for found in _RESTORE.finditer(text) if found[1] == source}
             if not commands and result.is_disturbed and result.output.code:
-                commands = await self._look_up_replaced(shop, volume)
+                commands = await self._look_up_replaced(shop, source)
             if len(commands) != 1:
                 self._violate("way-back", f"{volume} was replaced, with the ways back {sorted(commands)}")
             for one in commands:
@@ -289,10 +312,8 @@ class Owner:
         first = min(failed, default=None)
         if first is None:
             return
-        volumes = [f"{shop.name}_{name}" for name in VOLUMES["web"]]
-        result = await self._run(
-            shop.user, command, {one: self._ledger.between(one, first, first) for one in volumes}
-        )
+        promised = {one: self._ledger.between(one, first, first) for one in shop.volumes_of("web")}
+        result = await self._run(shop.user, command, promised)
         if result.output.code and not result.is_disturbed:
             self._violate("way-back", f"'{command}' failed: {result.output.text}")
         kept = [one for machine in self._sim.machines.values() for one in machine.volumes.content.values()]
@@ -368,10 +389,8 @@ class Owner:
         if not offers:
             return
         snapshot, command = self._rng.choice(offers)
-        start = _ledger_time(snapshot["started_at"]) - CLOCK_ERROR
-        end = _ledger_time(snapshot["ended_at"]) + CLOCK_ERROR if snapshot["ended_at"] else start + 60
-        volumes = [volume for volume in shop.volumes if volume in command.split()] or shop.volumes
-        contents = {volume: self._ledger.between(volume, start, end) for volume in volumes}
+        named = [one for one in shop.volumes if self._applications.source_of(one) in command.split()]
+        contents = {one: self._ledger.between(one, *_period_of(snapshot)) for one in named or shop.volumes}
         await self._follow(
             WayBack(command, shop.user, shop.name, contents, self._ledger.now, DAY, "the dashboard")
         )
@@ -392,6 +411,8 @@ class Owner:
         """Return whether its life has ended, the user was told of its loss, or its release is too old."""
         if self._ledger.now - way.printed_at > way.life - HOUR:
             return True
+        if not self._ledger.abandoned.isdisjoint(way.contents):  # then not all can go back
+            return True
         for message in self._sim.messenger.received[RECEIVER]:
             if _GONE.search(message.body) and any(volume in message.body for volume in way.contents):
                 return True
@@ -410,9 +431,22 @@ class Owner:
 
     # ------------------------------------------------------------ volumes
 
+    async def _check_snapshots(self, shop: Shop) -> None:
+        """Look in the repository for the rows of each snapshot that a listing calls complete."""
+        restic = self._sim.restic
+        for user, path in ((OWNER, "snapshots"), (shop.user, f"stacks/{shop.name}/snapshots")):
+            listing = await self._cluster.get(user, f"/swarmpy/v1/{path}")
+            for one in (one for one in listing["snapshots"] if _claims_all(one, shop.name)):
+                start, end = _period_of(one)
+                tag = f"snapshot={one['id']}"
+                stored = {restic.files[key] for key, item in restic.on_nodes.items() if tag in item.tags}
+                lacking = self._ledger.lacking(shop.volumes, stored, start, end)
+                if lacking and start > self._releases[shop.name].deployed_at:
+                    self._violate("whole", f"snapshot {one['id']} is complete in {path} without {lacking[0]}")
+
     async def _take_snapshot(self, shop: Shop) -> None:
         """Take a snapshot, at times while the daemon beside a volume is away, and note its ID."""
-        volume = self._rng.choice(shop.volumes)
+        volume = self._choose_volume(shop)
         home = self._applications.home_of(volume)
         is_away = home is not None and self._can_spare(home.name) and self._rng.random() < 0.5
         if home is not None and is_away:
@@ -421,13 +455,20 @@ class Owner:
             await asyncio.sleep(self._rng.choice((0.0, 12.0)))
         start = self._ledger.now
         result = await self._run(OWNER, "swarmpy snapshot create", {}, may_disturb=not is_away)
-        if not (found := _SNAPSHOT_ID.search(result.output.text)):
+        if not (found := SNAPSHOT_ID.search(result.output.text)):
             return
-        command = f"swarmpy snapshot restore --overwrite --at {found[1]} {volume}"
+        command = (
+            f"swarmpy snapshot restore --overwrite --at {found[1]} {self._applications.source_of(volume)}"
+        )
         way = self._remember(shop, command, {volume: self._ledger.between(volume, start)}, "snapshot create")
         way.life = 0.0
         if self._rng.random() < 0.5:
             await self._follow(replace(way, life=0.0 if result.output.code else DAY))
+
+    def _choose_volume(self, shop: Shop, excluded: Collection[str] = ()) -> str:
+        return self._rng.choice(
+            [one for one in shop.volumes if one not in {*excluded, *self._ledger.abandoned}]
+        )
 
     def _can_spare(self, name: str) -> bool:
         return self._sim.machines[name].role == "worker" or len(self._sim.with_role("manager")) > 2
@@ -436,9 +477,9 @@ class Owner:
         return self._applications.new_row(shop.name, _IMPORTED) + b"\n"
 
     async def _import(self, shop: Shop) -> None:
-        volume = self._rng.choice(shop.volumes)
+        volume = self._choose_volume(shop, shop.folders)
         archive = self._new_archive(shop)
-        command = f"swarmpy volume import --overwrite --stop {volume} -"
+        command = f"swarmpy volume import --overwrite --stop {self._applications.source_of(volume)} -"
         result = await self._run(shop.user, command, {volume: frozenset([archive])}, archive)
         if result.output.code and not result.is_disturbed:
             self._violate("not-stuck", f"'{command}' failed: {result.output.text}")
@@ -448,12 +489,17 @@ class Owner:
         await self._note_ways_back(shop, result)
 
     async def _move(self, shop: Shop) -> None:
-        volume = self._rng.choice(shop.volumes)
+        """Move a volume whose tasks need no folder of their node."""
+        groups = [shop.volumes_of(service) for service in shop.servers]
+        tied = [one for group in groups if not shop.folders.keys().isdisjoint(group) for one in group]
+        if {*tied, *self._ledger.abandoned} >= set(shop.volumes):
+            return
+        volume = self._choose_volume(shop, tied)
         home = self._applications.home_of(volume)
         if others := [name for name, machine in self._sim.machines.items() if machine is not home]:
             target = self._rng.choice(others)
             old_copies = dict(self._sim.machines[target].volumes.content)
-            command = f"swarmpy volume move --overwrite --to {target} {volume}"
+            command = f"swarmpy volume move --overwrite --to {target} {self._applications.source_of(volume)}"
             result = await self._run(OWNER, command, {})
             if "wait for that" in result.output.text:  # the failure of a restore is kept for a minute
                 await asyncio.sleep(60)
@@ -463,13 +509,16 @@ class Owner:
             if result.output.code:
                 return
             self.counts["moves"] += 1
+            volumes = {self._applications.source_of(one): one for one in shop.volumes}
             for found in _RESTORE.finditer(result.output.text):
-                self._remember(shop, found[0], {found[1]: frozenset([old_copies[found[1]]])}, "a move")
+                self._remember(
+                    shop, found[0], {volumes[found[1]]: frozenset([old_copies[found[1]]])}, "a move"
+                )
 
     async def _remove(self, shop: Shop) -> None:
         """Remove a stack and one of its volumes, and deploy it again, before or after the way back."""
         run = self._cluster.run_cli
-        volume = self._rng.choice(shop.volumes)
+        volume = self._rng.choice([one for one in shop.volumes if self._applications.source_of(one) == one])
         home = self._applications.home_of(volume)
         if home is None:
             return
@@ -498,6 +547,7 @@ class Owner:
             self._violate("way-back", f"{way} failed: {output.text}")
         deployment = await self._deploy(shop)
         await self._cluster.settle()
+        self._releases[shop.name].deployed_at = self._ledger.now
         self._check(way.command, {volume: old if is_restored else frozenset([b""])}, start, succeeded=True)
         if not is_restored:
             lost = Replacement(volume, min(old), b"", start, start)
@@ -528,15 +578,18 @@ class Owner:
         machine.kill(power=True)
         machine.snapshot_files.wipe()
         machine.restart_on_heal = False
+        self._applications.is_disturbed = True
         self.counts["lost nodes"] += 1
         promised = {volume: self._ledger.between(volume, start) for volume in homeless}
         await asyncio.sleep(NODE_DOWN_SECONDS)
+        homeless = [one for one in homeless if one not in self._ledger.abandoned]
         if homeless and self._version % 2:
             await self._restore_as_advised("swarmpy status", _RESTORE_NODE)
             homeless.clear()
         for shop in self.shops:
-            for service, names in VOLUMES.items():
-                if f"{shop.name}_{names[0]}" in homeless:
+            for service in shop.servers:
+                if (volume := shop.volumes_of(service)[0]) in homeless:
+                    homeless.remove(volume)
                     await self._restore_as_advised(f"swarmpy explain {shop.name}_{service}", _RESTORE)
         await run(OWNER, f"swarmpy node rm {machine.name}")
         await self._cluster.settle()
@@ -561,6 +614,21 @@ class Owner:
             machine.clock.jump(int(seconds * 1e9))
         await self._cluster.settle()
         await self._run(OWNER, "swarmpy snapshot create", {}, may_disturb=False)
+
+
+def _claims_all(snapshot: dict[str, Any], stack: str) -> bool:
+    """Return whether it is listed as complete, and as of the cluster or the stack instead of some volumes."""
+    if snapshot["state"] != "complete":
+        return False
+    scope = snapshot["scope"]
+    return scope is None or (
+        scope["stack"] == stack and bool(scope["release"] or scope["reason"] == "request")
+    )
+
+
+def _period_of(snapshot: dict[str, Any]) -> tuple[float, float]:
+    start = _ledger_time(snapshot["started_at"]) - CLOCK_ERROR
+    return start, _ledger_time(snapshot["ended_at"]) + CLOCK_ERROR if snapshot["ended_at"] else start + 60
 
 
 def _ledger_time(timestamp: str) -> float:

@@ -87,7 +87,7 @@ class Scripted(OwnerScenario):
         return {name.removeprefix(f"{stack}_"): data for name, data in found if name.startswith(f"{stack}_")}
 
     def containers(self, stack, service):
-        return self._applications.running(stack, service)
+        return self._applications.running(f"{stack}_{service}.")
 
     def view(self, service):
         return self.state.service_named(service).requested.view

@@ -72,6 +72,14 @@ def test_only_rows_that_no_client_knows_of_may_vanish(ledger):
     assert [one.volume for one in ledger.take_replacements()] == ["files"]
 
 
+def test_a_snapshot_lacks_a_volume_of_which_it_has_no_rows_of_its_time(ledger):
+    ledger.write("files", b"shop 6")
+    assert ledger.lacking(VOLUMES, {rows(5), rows(6)}, 6.5, 7) == []
+    assert ledger.lacking(VOLUMES, {rows(5)}, 6.5, 7) == ["files"]
+    ledger.abandoned.add("files")
+    assert ledger.lacking(VOLUMES, {rows(4)}, 6.5, 7) == ["data"]
+
+
 def test_another_stacks_rows_are_a_violation(sim, ledger):
     ledger.read("shop", "data", b"blog 1\n")
     assert sim.violation.rule == "own-rows"

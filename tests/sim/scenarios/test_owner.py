@@ -22,6 +22,17 @@ def test_replay_is_independent_of_hash_seed():
     assert simulate(*options, hash_seed="1") == simulate(*options, hash_seed="2")
 
 
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("name", "rule"),
+    [("folder-not-stored", "whole"), ("volume-split", "one-folder"), ("versions-overlap", "one-version")],
+)
+def test_a_broken_rule_for_mounts_is_found(name, rule):
+    with planted(name):
+        outcome = first_violation("owner", [ALL_BUGS[name].first_seed], faults=())
+    assert outcome.violation.rule == rule
+
+
 @pytest.mark.parametrize(
     ("name", "command"),
     [
