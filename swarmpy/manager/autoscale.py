@@ -11,7 +11,7 @@ from swarmpy.model.labels.autoscale import Policy
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.autoscale import planner
-from swarmpy.plan.orchestrator.autoscale_policy import policy_of
+from swarmpy.plan.lookup.autoscale_policy import policy_of
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 

@@ -16,7 +16,7 @@ from swarmpy.model.streams.usage import Counters, Sample, Usage
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.autoscale import planner
 from swarmpy.plan.diagnostics.explain import explain
-from swarmpy.plan.orchestrator.autoscale_policy import policy_of
+from swarmpy.plan.lookup.autoscale_policy import policy_of
 from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import GIB, SECOND, PlanHarness, make_node, spec

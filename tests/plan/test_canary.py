@@ -18,7 +18,7 @@ from swarmpy.plan.autoscale import planner as autoscaler
 from swarmpy.plan.canary import progression, status
 from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.diagnostics.explain import explain
-from swarmpy.plan.orchestrator.autoscale_policy import policy_of
+from swarmpy.plan.lookup.autoscale_policy import policy_of
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.rebalance import obstacles
 from swarmpy.plan.volumes import survey

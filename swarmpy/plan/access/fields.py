@@ -38,8 +38,8 @@ from swarmpy.plan.access.names import contested
 from swarmpy.plan.access.ownership import Owner, name_pattern, specs_of, stack_of
 from swarmpy.plan.constraints import node_matches
 from swarmpy.plan.images import find, find_by_id
+from swarmpy.plan.lookup.autoscale_policy import policy_of
 from swarmpy.plan.lookup.grants import port_grant
-from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_plain, requested_volume
 
 DEFAULT_REPLICAS = 100

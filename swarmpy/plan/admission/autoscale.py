@@ -12,7 +12,7 @@ from swarmpy.model.labels import autoscale
 from swarmpy.model.objects import AutoscaleDecision, AutoscaleStatus, Service
 from swarmpy.model.specs import ServiceSpec, parse_spec
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
-from swarmpy.plan.orchestrator.autoscale_policy import (
+from swarmpy.plan.lookup.autoscale_policy import (
     TOLERANCE,
     adopt_spec,
     policy_of,

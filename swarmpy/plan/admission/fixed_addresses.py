@@ -8,7 +8,7 @@ from swarmpy.model.specs import ServiceSpec
 from swarmpy.plan.allocator import fixed_addresses, pools
 from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.levels import require_gate
-from swarmpy.plan.orchestrator.autoscale_policy import policy_of
+from swarmpy.plan.lookup.autoscale_policy import policy_of
 from swarmpy.state.cluster_state import ClusterState
 
 

@@ -8,8 +8,8 @@ from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec
 from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.levels import require_gate
+from swarmpy.plan.lookup.autoscale_policy import policy_of
 from swarmpy.plan.lookup.namespaces import shared_in
-from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.state.cluster_state import ClusterState
 
 

@@ -47,8 +47,8 @@ from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.dependencies import holds
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup import references
+from swarmpy.plan.lookup.autoscale_policy import adopt_spec
 from swarmpy.plan.lookup.needs import affects_routes
-from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
 from swarmpy.plan.orchestrator.probe_history import has_regressed
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 from swarmpy.model.objects import AutoscaleStatus, Service
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.orchestrator.autoscale_policy import Target, policy_of, targets
+from swarmpy.plan.lookup.autoscale_policy import Target, policy_of, targets
 from swarmpy.plan.scheduler.explain import format_bytes, format_cpus
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids

@@ -13,7 +13,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import AutoscaleStatus, Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.usage import Sample, Usage
-from swarmpy.plan.orchestrator.autoscale_policy import NANO_CPUS_PER_CORE, TOLERANCE, Target, targets
+from swarmpy.plan.lookup.autoscale_policy import NANO_CPUS_PER_CORE, TOLERANCE, Target, targets
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.orchestrator.update import PAUSED_STATES
 from swarmpy.plan.orchestrator.update_failures import is_updating

@@ -10,7 +10,7 @@ from swarmpy.model.labels import canary as label
 from swarmpy.model.objects import Canary, Service, UpdateStatus
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.canary import obstacles, status
-from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec, with_replicas
+from swarmpy.plan.lookup.autoscale_policy import adopt_spec, with_replicas
 from swarmpy.plan.orchestrator.slots import is_template_dirty, spec_parts
 from swarmpy.plan.orchestrator.update_failures import note_rollback
 from swarmpy.state.cluster_state import ClusterState

@@ -11,7 +11,7 @@ from swarmpy.model.objects import DependencyHold, Service
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.dependencies import repeated_runs, start_after
 from swarmpy.plan.dependencies.conditions import conditions_of
-from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec, with_replicas
+from swarmpy.plan.lookup.autoscale_policy import adopt_spec, with_replicas
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids

@@ -16,10 +16,10 @@ from swarmpy.model.objects import Checkpoint, Release, Service, Task, UpdateStat
 from swarmpy.model.specs import Mount, UpdateConfig, service_view
 from swarmpy.model.status_text import MESSAGE_MAY_HAVE_MIGRATED, MESSAGE_ROLLED_BACK
 from swarmpy.plan.allocator import ports
+from swarmpy.plan.lookup.autoscale_policy import adopt_spec
 from swarmpy.plan.lookup.namespaces import bypassed_owner
 from swarmpy.plan.lookup.needs import affects_routes, routed_in_front
 from swarmpy.plan.orchestrator import completion
-from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes import checkpoints, data

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from swarmpy.model.images import pushed_id
 from swarmpy.model.objects import Network, ReleaseSpec, Service
 from swarmpy.model.specs import parse_spec
-from swarmpy.plan.orchestrator.autoscale_policy import policy_of
+from swarmpy.plan.lookup.autoscale_policy import policy_of
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.state.cluster_state import ClusterState
 

@@ -23,7 +23,7 @@ from swarmpy.model.labels.volumes import (
 )
 from swarmpy.model.objects import Service, Task, VolumeUser
 from swarmpy.model.specs import service_view
-from swarmpy.plan.orchestrator.autoscale_policy import policy_of
+from swarmpy.plan.lookup.autoscale_policy import policy_of
 from swarmpy.plan.volumes.mounts import (
     NamedVolume,
     is_local,

@@ -27,9 +27,9 @@ from swarmpy.plan.admission.volume.warnings import definition_conflicts
 from swarmpy.plan.allocator.attachments import PREDEFINED
 from swarmpy.plan.cron.notes import deployment_notes
 from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.lookup.autoscale_policy import policy_of
 from swarmpy.plan.lookup.namespaces import shared_in
 from swarmpy.plan.orchestrator import update
-from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.releases.data import is_unscheduled_job
 from swarmpy.state.cluster_state import ClusterState
