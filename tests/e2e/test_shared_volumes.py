@@ -135,7 +135,7 @@ def test_one_name_is_one_folder_and_a_single_replica_never_overlaps(cluster, tmp
         while not releasing.done():  # this client waits for as long as the route holds a request
             replies.append(get(cluster, "m1", host="one.test"))
     releasing.result()
-    assert set(replies) == {"hi\n200"}
+    assert set(replies) == {"hi\n200"}, cluster.swarmpy("route", "logs", "--tail", "200").stdout
     assert log("v1", "v2") == ["start v1", "end v1", "start v2"]
     assert log("twin") == ["start twin", "start twin", "end twin", "start twin"]
 

@@ -302,6 +302,7 @@ def _globals(directory: str, buffer_size: int, uploads: int) -> list[str]:
         " stats timeout 24d",  # for readers of the access log
         " fd-hard-limit 131072",
         " hard-stop-after 24h",  # a WebSocket keeps its worker alive after a reload
+        " tune.lua.session-timeout 10m",  # a hold adds up its polls, and gets 400 once they exceed this
         " ssl-default-bind-options ssl-min-ver TLSv1.2",
         " ssl-default-bind-ciphers ECDHE+AESGCM:ECDHE+CHACHA20",
         " ssl-load-extra-files none",
