@@ -1,7 +1,8 @@
 """A table of the objects of one kind, with a change history for cheap diffs."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache, wraps
 
 from swarmpy.model.objects import Object
 
@@ -88,3 +89,17 @@ def changed_ids[O: Object](old: Table[O], new: Table[O]) -> set[str]:
     after = new.rows
     changed = {key for key, item in after.items() if before.get(key) is not item}
     return changed | (before.keys() - after.keys())
+
+
+@dataclass(frozen=True, slots=True)
+class _Key[O: Object]:
+    """A table as a cache key. Its last change identifies it."""
+
+    change: TableChange
+    table: Table[O] = field(compare=False)
+
+
+def cached_by_table[O: Object, R](derive: Callable[[Table[O]], R]) -> Callable[[Table[O]], R]:
+    """Decorate a function of one table, so that it keeps its results for the last two."""
+    cached = lru_cache(maxsize=2)(lambda key: derive(key.table))
+    return wraps(derive)(lambda table: cached(_Key(table.history[-1], table)))

@@ -16,7 +16,7 @@ from swarmpy.plan.volumes.kept import kept_volumes
 
 def left_volume_problems(facts: Facts) -> Iterator[Problem]:
     """Yield a problem for each kept image volume that its service has recently started without."""
-    for volume in kept_volumes(facts.state):
+    for volume in kept_volumes(facts.state.volumes):
         if volume.kept_for is None or volume.users or not volume.left_by or volume.moved_to:
             continue
         service = facts.state.service_named(volume.kept_for.service)

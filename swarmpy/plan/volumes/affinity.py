@@ -5,7 +5,6 @@ that service's `shared_names`. Other services may mount it too.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from functools import lru_cache
 
 from msgspec.structs import replace
@@ -33,7 +32,7 @@ from swarmpy.plan.volumes.mounts import (
     volume_mounts,
 )
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.state.table import Table, TableChange
+from swarmpy.state.table import Table, cached_by_table
 
 Sharer = tuple[Service, NamedVolume]
 """A service, and how it mounts a volume."""
@@ -149,33 +148,11 @@ def owners(state: ClusterState, service: Service | None, volume: NamedVolume) ->
     ]
 
 
+@cached_by_table
 def sharers(services: Table[Service]) -> Mapping[str, list[Sharer]]:
     """Return the replicated services that mount each local volume, by name. Templates are left out."""
-    return _sharers(_Key(services.history[-1], services))
-
-
-def shared_by(services: Table[Service]) -> Mapping[str, list[Service]]:
-    """Return the replicated services that share each volume, by name."""
-    return _shared_by(_Key(services.history[-1], services))
-
-
-def possible_sharers(services: Table[Service]) -> list[Service]:
-    """Return the services that share a volume, ask to, or write to one that other tasks may mount."""
-    return _possible_sharers(_Key(services.history[-1], services))
-
-
-@dataclass(frozen=True, slots=True)
-class _Key:
-    """A table as a cache key. Its last change identifies it."""
-
-    change: TableChange
-    services: Table[Service] = field(compare=False)
-
-
-@lru_cache(maxsize=2)
-def _sharers(key: _Key) -> Mapping[str, list[Sharer]]:
     found: dict[str, list[Sharer]] = {}
-    for service in key.services:
+    for service in services:
         for volume in _shareable_volumes(service.spec):
             found.setdefault(volume.name, []).append((service, volume))
     return found
@@ -191,26 +168,28 @@ def _shareable_volumes(text: str) -> tuple[NamedVolume, ...]:
     return tuple(filter(is_local, volumes))
 
 
-@lru_cache(maxsize=2)
-def _shared_by(key: _Key) -> Mapping[str, list[Service]]:
+@cached_by_table
+def shared_by(services: Table[Service]) -> Mapping[str, list[Service]]:
+    """Return the replicated services that share each volume, by name."""
     found: dict[str, list[Service]] = {}
-    for service in key.services:
+    for service in services:
         for item in service.shared_volumes:
             if not service.view.mode.api_name.startswith("global"):
                 found.setdefault(item.name, []).append(service)
     return found
 
 
-@lru_cache(maxsize=2)
-def _possible_sharers(key: _Key) -> list[Service]:
+@cached_by_table
+def possible_sharers(services: Table[Service]) -> list[Service]:
+    """Return the services that share a volume, ask to, or write to one that other tasks may mount."""
     common = {
         service.id
-        for mounts in _sharers(key).values()
+        for mounts in sharers(services).values()
         for service, volume in mounts
         if volume.writable and (len(mounts) > 1 or service.held or not stays_at_one(service))
     }
     return [
         service
-        for service in key.services
+        for service in services
         if service.id in common or service.shared_volumes or service.view.labels.get(LABEL) == SHARED
     ]

@@ -11,7 +11,6 @@ import json
 import posixpath
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field
 from functools import lru_cache
 from operator import attrgetter
 
@@ -34,7 +33,7 @@ from swarmpy.plan.volumes.mounts import NamedVolume, is_from_image, new_volume, 
 from swarmpy.plan.volumes.scratch import is_scratch_volume
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.state.table import Table, TableChange
+from swarmpy.state.table import Table, cached_by_table
 
 
 def runs_one_task(service: Service) -> bool:
@@ -207,37 +206,25 @@ def _keep(state: ClusterState, service: Service, task: Task, names: Mapping[str,
     yield Put(replace(task, template=template, volumes_recorded=False), cause)
 
 
-def kept_volumes(state: ClusterState) -> list[Volume]:
-    """Return all copies of such volumes."""
-    return _kept_volumes(_Key(state.volumes.history[-1], state.volumes))
-
-
 def kept_by_service(state: ClusterState) -> Mapping[str, list[Volume]]:
     """Return the current copies by service name, oldest first."""
-    return _current_copies(_Key(state.volumes.history[-1], state.volumes))
+    return _current_copies(state.volumes)
 
 
-@dataclass(frozen=True, slots=True)
-class _Key:
-    """A table as a cache key. Its last change identifies it."""
-
-    change: TableChange
-    volumes: Table[Volume] = field(compare=False)
-
-
-@lru_cache(maxsize=2)
-def _kept_volumes(key: _Key) -> list[Volume]:
-    names = {volume.name for volume in key.volumes if volume.kept_for}
-    return [volume for volume in key.volumes if volume.name in names]
+@cached_by_table
+def kept_volumes(volumes: Table[Volume]) -> list[Volume]:
+    """Return all copies of such volumes."""
+    names = {volume.name for volume in volumes if volume.kept_for}
+    return [volume for volume in volumes if volume.name in names]
 
 
-@lru_cache(maxsize=2)
-def _current_copies(key: _Key) -> Mapping[str, list[Volume]]:
+@cached_by_table
+def _current_copies(volumes: Table[Volume]) -> Mapping[str, list[Volume]]:
     """Return the kept image volumes that are in use, by service name.
 
     A copy that was imported or chosen does not say what it is kept for until a task has run on it.
     """
-    copies = sorted(_kept_volumes(key), key=attrgetter("created_at", "id"))
+    copies = sorted(kept_volumes(volumes), key=attrgetter("created_at", "id"))
     purposes = {volume.name: volume.kept_for for volume in copies if volume.kept_for}
     found = defaultdict[str, list[Volume]](list)
     for volume in copies:
