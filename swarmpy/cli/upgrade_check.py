@@ -10,6 +10,7 @@ from swarmpy.host.versions import FIRST_RELEASE, PREVIOUS_RELEASE, is_before_pre
 from swarmpy.model import new_defaults
 from swarmpy.model.choices import SCRATCH
 from swarmpy.model.labels.settings import AFFINITY, ROTATION, SETTINGS, THRESHOLD
+from swarmpy.model.text import first_few
 
 Get = Callable[[str], Any]
 """Reads a path of a manager's API. Raises CommandError."""
@@ -40,7 +41,7 @@ def older_nodes(get: Get) -> dict[str, str]:
 
 def describe_older(versions: dict[str, str], notice: Sequence[str] = ()) -> str:
     """Explain why nodes with these versions prevent an upgrade node by node, and what to do."""
-    names = _listed([f"{name} runs {version}" for name, version in sorted(versions.items())])
+    names = first_few([f"{name} runs {version}" for name, version in sorted(versions.items())], MAX_NAMES)
     lines = [f"swarmpy {__version__} works only beside {PREVIOUS_RELEASE}, but {names}.", TWO_WAYS, *notice]
     if notice:
         lines += ["", "Keep old values before the first step, and with the new CLI, which has these flags."]
@@ -79,7 +80,7 @@ def describe_defaults(heading: str, changes: Sequence[new_defaults.NewDefault]) 
     for change in changes:
         yield from ("", f"  {change['flag']}: {change['old']} -> {change['new']}", f"    {change['effect']}")
         if change["services"]:
-            yield f"    Services: {_listed(change['services'])}"
+            yield f"    Services: {first_few(change['services'], MAX_NAMES)}"
         yield f"    To keep the old value: swarmpy swarm update --{change['flag']} {change['old']}"
 
 
@@ -98,8 +99,3 @@ def describe_choices(get: Get) -> list[str]:
         "These mounts are scratch: no task waits for them, and snapshots leave them out. If one has data:"
     )
     return [heading, *lines] if lines else []
-
-
-def _listed(names: Sequence[str]) -> str:
-    more = f" and {len(names) - MAX_NAMES} more" if len(names) > MAX_NAMES else ""
-    return ", ".join(names[:MAX_NAMES]) + more

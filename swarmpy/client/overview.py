@@ -1,7 +1,8 @@
 """The overview's verdict and counts in words, which `swarmpy status` and the dashboard share."""
 
-from collections.abc import Sequence
 from typing import Any
+
+from swarmpy.model.text import first_few
 
 Json = dict[str, Any]
 
@@ -35,18 +36,13 @@ def _is_busy(cluster: Json) -> bool:
     )
 
 
-def _some(names: Sequence[str]) -> str:
-    more = f" and {len(names) - MAX_NAMES} more" if len(names) > MAX_NAMES else ""
-    return ", ".join(names[:MAX_NAMES]) + more
-
-
 def nodes(rows: list[Json]) -> str:
     """Count the nodes that are ready, and name the others."""
     names: dict[str, list[str]] = {}
     for node in rows:
         names.setdefault("drained" if node["status"] == "drain" else node["status"], []).append(node["name"])
     ready = f"{len(names.pop('ready', []))} of {len(rows)} ready"
-    return "; ".join((ready, *(f"{_some(names[status])} {status}" for status in names)))
+    return "; ".join((ready, *(f"{first_few(names[status], MAX_NAMES)} {status}" for status in names)))
 
 
 def quorum(counts: Json) -> str:
@@ -66,7 +62,7 @@ def services(rows: list[Json]) -> str:
     if idle := sum(one["tone"] == "idle" for one in rows):
         counts += f", {idle} idle"
     others = [f"{one['name']} {one['label'].lower()}" for one in rows if one["tone"] not in ("ok", "idle")]
-    return f"{counts}; {_some(others)}" if others else counts
+    return f"{counts}; {first_few(others, MAX_NAMES)}" if others else counts
 
 
 def snapshot_advice(snapshot: Json) -> str:

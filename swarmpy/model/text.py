@@ -1,5 +1,6 @@
-"""Decodes users' text files. Secrets, configs and passphrases stay bytes. Errors quote no password."""
+"""Decodes users' text files, and prepares text for messages. Secrets, configs and passphrases stay bytes."""
 
+from collections.abc import Sequence
 lazy import re
 
 NOT_UTF8 = "the file is not valid UTF-8; save it as UTF-8"
@@ -28,3 +29,9 @@ def without_passwords(text: str) -> str:
     """Return a route's text for an error to quote, without its passwords and their hashes."""
     text = re.sub(r"(basic-auth\s*=\s*(?:[^:,;$]*:)?)[^,;]*", r"\1***", text)
     return re.sub(r"\$(?:[156y]|2[aby]|apr1)\$[^,;]*", "***", text)
+
+
+def first_few(names: Sequence[str], limit: int) -> str:
+    """Join the first `limit` names, and count the rest."""
+    listed = ", ".join(names[:limit])
+    return f"{listed} and {len(names) - limit} more" if len(names) > limit else listed

@@ -6,6 +6,7 @@ from swarmpy.model import status_text
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
+from swarmpy.model.text import first_few
 from swarmpy.plan.http_routes.tables import task_ports
 from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.orchestrator.failures import is_current_failure, log_task
@@ -52,8 +53,7 @@ def find_outage(state: ClusterState, service: Service) -> Outage | None:
     addresses = sorted({route.address.removesuffix("/") for route in unserved if route in in_effect})
     if not addresses:
         return None
-    more = f" and {len(addresses) - MAX_ADDRESSES} more" if len(addresses) > MAX_ADDRESSES else ""
-    return Outage(f"nothing serves {', '.join(addresses[:MAX_ADDRESSES])}{more}", _advice(state, service))
+    return Outage(f"nothing serves {first_few(addresses, MAX_ADDRESSES)}", _advice(state, service))
 
 
 def _advice(state: ClusterState, service: Service) -> str:

@@ -16,6 +16,7 @@ from swarmpy.model.network import addressing
 from swarmpy.model.network.host_usage import HostPort, HostUsage
 from swarmpy.model.objects import Network, Node, Service
 from swarmpy.model.specs import Port, ServiceSpec
+from swarmpy.model.text import first_few
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.network import host_usage
 from swarmpy.plan.nodes.eligibility import ineligible_reason
@@ -258,5 +259,4 @@ def _hostnames(nodes: Iterable[Node]) -> tuple[str, ...]:
 
 def _format_nodes(nodes: list[Node]) -> str:
     names = _hostnames(nodes)
-    more = f" and {len(names) - MAX_NAMED_NODES} more" if len(names) > MAX_NAMED_NODES else ""
-    return f"{'node' if len(names) == 1 else 'nodes'} {', '.join(names[:MAX_NAMED_NODES])}{more}"
+    return f"{'node' if len(names) == 1 else 'nodes'} {first_few(names, MAX_NAMED_NODES)}"

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Iterator
 from swarmpy.model.network.paths import BrokenPath
 from swarmpy.model.network.tables import PROBE_PORT
 from swarmpy.model.objects import Node
+from swarmpy.model.text import first_few
 from swarmpy.plan.network import diagnostics
 from swarmpy.plan.nodes.status import tunnel_problem
 from swarmpy.plan.problem_types import Facts, Problem
@@ -59,8 +60,7 @@ def path_problems(facts: Facts) -> Iterator[Problem]:
 def names(state: ClusterState, node_ids: Iterable[str]) -> str:
     """Return the first few hostnames of the nodes."""
     found = sorted({state.nodes[key].hostname if key in state.nodes else key for key in node_ids})
-    listed = ", ".join(found[:MAX_NAMES])
-    return f"{listed} and {len(found) - MAX_NAMES} more" if len(found) > MAX_NAMES else listed
+    return first_few(found, MAX_NAMES)
 
 
 def loss(paths: Collection[BrokenPath]) -> str:

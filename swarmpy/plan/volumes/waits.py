@@ -9,6 +9,7 @@ from swarmpy.model.choices import SCRATCH
 from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task, Volume
+from swarmpy.model.text import first_few
 from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_active, is_usable, lacks_only_daemon
 from swarmpy.plan.volumes import recovery, replicas, restores
@@ -63,9 +64,7 @@ def is_blocked(task: Task) -> bool:
 
 def listed(names: Iterable[str]) -> str:
     """Join the first few names in sorted order, and count the rest."""
-    ordered = sorted(names)
-    rest = len(ordered) - MAX_LISTED
-    return ", ".join(ordered[:MAX_LISTED]) + (f" and {rest} more" if rest > 0 else "")
+    return first_few(sorted(names), MAX_LISTED)
 
 
 def located(state: ClusterState, names: Iterable[str], node_id: str) -> str:

@@ -7,6 +7,7 @@ from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.ports import PrivatePorts, has_had_route, is_approved
 from swarmpy.model.choices import CLOSED_PORTS
 from swarmpy.model.specs import Port, compact_json, service_view
+from swarmpy.model.text import first_few
 from swarmpy.plan.access.fields import PORT_KINDS, Need, database_listener, needs_grant
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.lookup.choices import is_chosen
@@ -65,8 +66,7 @@ def _runs_with_route(owner: Owner, commit: str) -> bool:
 
 def _numbers(omitted: list[Port]) -> str:
     numbers = list(dict.fromkeys(str(port.published_port or port.target_port) for port in omitted))
-    text = ", ".join(numbers[:MAX_LISTED])
-    return f"{text} and {len(numbers) - MAX_LISTED} more" if len(numbers) > MAX_LISTED else text
+    return first_few(numbers, MAX_LISTED)
 
 
 def _route_advice(stack: str) -> str:

@@ -1,11 +1,12 @@
 """Turns events and failed requests into a timeline: repeats are folded, and each entry shows what it cost."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from swarmpy.features.history.plan import events, pause_events, route_events, subjects
 from swarmpy.model.streams.records import DAY, HOUR, MINUTE, TICK, Event, Series, Subject
+from swarmpy.model.text import first_few
 
 GAPS = (10 * MINUTE, 90 * MINUTE, 6 * HOUR, 90 * DAY)
 SCREEN_ENTRIES = 12
@@ -48,7 +49,7 @@ class Entry:
     def text(self) -> str:
         """What happened, how often and where."""
         event = self.event
-        where = f" on {_some(event.nodes)}" if event.nodes else ""
+        where = f" on {first_few(event.nodes, MAX_NAMES)}" if event.nodes else ""
         if event.kind == events.TASK:
             tasks = "a task" if event.count == 1 else f"{event.count:,} tasks"
             return f"{tasks} failed{where}: {event.text}"
@@ -63,15 +64,10 @@ class Entry:
     def details(self) -> tuple[str, ...]:
         """Further lines about it."""
         if self.event.services:
-            return (f"it ran tasks of {_some(sorted({one.name for one in self.event.services}))}",)
+            return (
+                f"it ran tasks of {first_few(sorted({one.name for one in self.event.services}), MAX_NAMES)}",
+            )
         return self.event.details
-
-
-def _some(names: Sequence[str]) -> str:
-    text = ", ".join(names[:MAX_NAMES])
-    if len(names) > MAX_NAMES:
-        text += f" and {len(names) - MAX_NAMES} more"
-    return text
 
 
 def concerns(selected: Subject | None, event: Event) -> bool:

@@ -23,7 +23,7 @@ from swarmpy.features.images.plan import instructions
 from swarmpy.features.stacks.cli import git
 from swarmpy.model.choices import PUBLIC_FILE
 from swarmpy.model.labels.private_files import LABEL, MAX_NAMES, from_labels, name_of
-from swarmpy.model.text import decode_text
+from swarmpy.model.text import decode_text, first_few
 
 MAX_LISTED = 10
 _PRIVATE = re.compile(r"\.git|.*\.env|\.env\.(?!example|sample|dist|template).*")
@@ -67,7 +67,7 @@ def review(copies: list[Copy], choices: list[dict[str, str]], exposed: Collectio
         if not (paths := [path for path in unnamed if (service, name_of(path)) not in public]):
             continue
         allow = shlex.join(f"{PUBLIC_FILE.name}={name}" for name in dict.fromkeys(map(name_of, paths)))
-        copied = f"{build.where}: the build of service {service} copies private files ({_listed(paths)})"
+        copied = f"{build.where}: the build of service {service} copies private files ({first_few(paths, MAX_LISTED)})"
         advice = f"Add a line for each to {_ignore_file(build)}, or run 'swarmpy set {service} {allow}'"
         if service in exposed:
             errors.append(f"{copied}, which visitors of its published port may then download. {advice}")
@@ -120,11 +120,6 @@ def _is_swept_up(path: str, sources: set[str]) -> bool:
     places = (path, *map(str, PurePosixPath(path).parents))
     is_matched = any(fnmatchcase(place, source) for place in places for source in sources if place != ".")
     return "node_modules/" not in path and (is_matched or "." in sources)
-
-
-def _listed(paths: list[str]) -> str:
-    listed = ", ".join(paths[:MAX_LISTED])
-    return f"{listed} and {len(paths) - MAX_LISTED} more" if len(paths) > MAX_LISTED else listed
 
 
 def _ignore_file(build: Build) -> str:
