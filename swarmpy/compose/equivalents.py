@@ -7,7 +7,7 @@ is therefore a warning too, and never an error.
 import base64
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -19,6 +19,7 @@ from swarmpy.compose.errors import ComposeError, message, quote
 from swarmpy.compose.namespaces import names_another
 from swarmpy.compose.readers import Reader, Section, integer, lenient, parsed, sequence, string
 from swarmpy.compose.scope import omit_empty
+from swarmpy.model.dotted import dig
 from swarmpy.model.syntax import grammar
 from swarmpy.model.syntax.tmpfs import TMPFS_OPTION
 
@@ -144,14 +145,6 @@ FIELDS: dict[str, Reader] = {
 
 class _Conflict(Exception):
     """The key cannot be applied to this service. The argument says why."""
-
-
-def dig(spec: Mapping[str, Any], path: str) -> Any:
-    """Return the value at a dotted path, or None."""
-    value: Any = spec
-    for key in path.split("."):
-        value = (value or {}).get(key)
-    return value
 
 
 def _with(section: Json | None, path: str, value: Any) -> Json:

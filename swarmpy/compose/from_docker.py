@@ -6,9 +6,10 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from swarmpy.compose.context import PROJECT_NAME
-from swarmpy.compose.equivalents import Applied, dig
+from swarmpy.compose.equivalents import Applied
 from swarmpy.compose.errors import ComposeError, message, quote
 from swarmpy.compose.stack import Stack
+from swarmpy.model.dotted import dig
 
 Json = dict[str, Any]
 _CONTAINER = "TaskTemplate.ContainerSpec"

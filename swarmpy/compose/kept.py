@@ -8,12 +8,12 @@ from functools import partial
 
 from swarmpy.compose.command_lines import CommandLine
 from swarmpy.compose.context import Context
-from swarmpy.compose.equivalents import dig
 from swarmpy.compose.errors import ComposeError
 from swarmpy.compose.readers import Section
 from swarmpy.compose.reading import Evidence, Json, container_of
 from swarmpy.compose.scope import NAME_KEY
 from swarmpy.compose.shortforms import published_range
+from swarmpy.model.dotted import dig
 from swarmpy.model.labels import lifecycle_hooks
 from swarmpy.model.labels.engine_options import CGROUP
 from swarmpy.model.syntax.grammar import normalize_capability

@@ -11,11 +11,11 @@ from typing import Any
 
 from swarmpy.compose import discovery
 from swarmpy.compose.context import VariableUse
-from swarmpy.compose.equivalents import dig
 from swarmpy.compose.project import Project
 from swarmpy.compose.reading import environment_of
 from swarmpy.compose.scope import Scope
 from swarmpy.compose.stack import Stack
+from swarmpy.model.dotted import dig
 
 Json = dict[str, Any]
 _CONTAINER = "TaskTemplate.ContainerSpec"

@@ -6,6 +6,7 @@ Specs are in the API's JSON, because the CLI reads them from a daemon of an earl
 from collections.abc import Mapping, Sequence
 from typing import Any, TypedDict
 
+from swarmpy.model.dotted import dig
 from swarmpy.model.labels import ROUTES_LABEL, settings
 from swarmpy.model.labels.settings import Setting, Value
 
@@ -44,17 +45,10 @@ def _concerned(setting: Setting, specs: Sequence[Json]) -> list[Json]:
     if setting is settings.ROTATION:
         return [spec for spec in specs if _has_default_logs(spec)]
     if setting is settings.MEMORY_GUARD:
-        return [spec for spec in specs if not _get(spec, "TaskTemplate.Resources.Reservations.MemoryBytes")]
+        return [spec for spec in specs if not dig(spec, "TaskTemplate.Resources.Reservations.MemoryBytes")]
     if setting is settings.REPLACEMENT:
         return [spec for spec in specs if _is_routed(spec)]
     return []
-
-
-def _get(spec: Json | None, path: str) -> Any:
-    value: Any = spec
-    for key in path.split("."):
-        value = (value or {}).get(key)
-    return value
 
 
 def _is_routed(spec: Json) -> bool:
@@ -62,7 +56,7 @@ def _is_routed(spec: Json) -> bool:
 
 
 def _has_default_logs(spec: Json) -> bool:
-    driver = _get(spec, "TaskTemplate.LogDriver") or {}
+    driver = dig(spec, "TaskTemplate.LogDriver") or {}
     return driver.get("Name") in (None, "", "json-file") and not driver.get("Options")
 
 
@@ -77,10 +71,10 @@ def _sharing_only_ingress(specs: Sequence[Json]) -> list[Json]:
 
 
 def _is_on_ingress(spec: Json) -> bool:
-    ports = _get(spec, "EndpointSpec.Ports") or ()
+    ports = dig(spec, "EndpointSpec.Ports") or ()
     return _is_routed(spec) or any(port.get("PublishMode") != "host" for port in ports)
 
 
 def _networks(spec: Json) -> set[str]:
-    attachments = _get(spec, "TaskTemplate.Networks") or spec.get("Networks") or ()
+    attachments = dig(spec, "TaskTemplate.Networks") or spec.get("Networks") or ()
     return {attachment.get("Target", "") for attachment in attachments}

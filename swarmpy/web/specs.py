@@ -11,6 +11,7 @@ import shlex
 from collections.abc import Callable
 from typing import Any
 
+from swarmpy.model.dotted import dig
 from swarmpy.web.upstream import Json
 
 _CONTAINER = "TaskTemplate.ContainerSpec"
@@ -79,16 +80,9 @@ _SETTINGS: dict[str, tuple[str, Callable[[Any], list[str]]]] = {
 """By title: the path in the spec, and a function that turns the value into lines."""
 
 
-def _value_at(spec: Json, path: str) -> Any:
-    value: Any = spec
-    for key in path.split("."):
-        value = (value or {}).get(key)
-    return value
-
-
 def _lines(spec: Json, title: str) -> list[str]:
     path, show = _SETTINGS[title]
-    value = _value_at(spec, path)
+    value = dig(spec, path)
     return show(value) if value or (value == 0 and title == "Replicas") else []
 
 
@@ -105,7 +99,7 @@ def differences(old: Json, new: Json) -> list[Json]:
     found: list[Json] = [
         {"title": title, "old": _lines(old, title), "new": _lines(new, title)}
         for title, (path, _) in _SETTINGS.items()
-        if _leaves(_value_at(old, path)) != _leaves(_value_at(new, path))
+        if _leaves(dig(old, path)) != _leaves(dig(new, path))
     ]
     known = tuple(f".{path}." for path, _ in _SETTINGS.values())
     before = _leaves(old)

@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.compose import ComposeError, Stack, convert, explain_updates, load
-from swarmpy.compose.equivalents import dig
 from swarmpy.model.commands import CreateService
+from swarmpy.model.dotted import dig
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.state.changes import Put

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from swarmpy.compose import ComposeError, Stack, convert, load, placeholders
-from swarmpy.compose.equivalents import dig
 from swarmpy.compose.reading import Reading
+from swarmpy.model.dotted import dig
 from swarmpy.model.labels.compose import DOCKER_READING_LABEL, LABEL
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_hostname
 from tests.compose.samples import AS_DOCKER, container, service, stack_of, write

@@ -1,7 +1,8 @@
 """`--device`, `--device-cgroup-rule` and `--privileged`, which are shorthand for container labels."""
 
-from swarmpy.cli.commands.service.spec import Spec, get_field, set_field
+from swarmpy.cli.commands.service.spec import Spec, set_field
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.model.dotted import dig
 from swarmpy.model.labels import devices
 
 _LABELS = "TaskTemplate.ContainerSpec.Labels"
@@ -12,7 +13,7 @@ def apply_device_flags(spec: Spec, parsed: ParsedArgs) -> None:
     """Apply the flags of `service create` or `service update`. Raises CommandError."""
     if not parsed.has("privileged", *_FLAGS):
         return
-    labels = get_field(spec, _LABELS) or {}
+    labels = dig(spec, _LABELS) or {}
     try:
         old = devices.parse_labels(labels)
         added = [*parsed.get_list("device"), *parsed.get_list("device-add")]

@@ -8,8 +8,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from swarmpy.cli.commands.service.spec import Spec, get_field
+from swarmpy.cli.commands.service.spec import Spec
 from swarmpy.cli.parser.definitions import ParsedArgs
+from swarmpy.model.dotted import dig
 from swarmpy.model.syntax.grammar import normalize_capability
 
 _CONTAINER = "TaskTemplate.ContainerSpec"
@@ -40,7 +41,7 @@ def _unchanged(item: Any) -> Any:
 
 
 def _spread(preference: Any) -> str:
-    return f"spread={get_field(preference, 'Spread.SpreadDescriptor')}"
+    return f"spread={dig(preference, 'Spread.SpreadDescriptor')}"
 
 
 def resource_kind(resource: Any) -> str:
@@ -63,7 +64,7 @@ class _List:
 
     def entries(self, spec: Spec) -> list[Any]:
         """Return the entries in `spec`."""
-        found = get_field(spec, self.path) or []
+        found = dig(spec, self.path) or []
         return [f"{key}={value}" for key, value in found.items()] if isinstance(found, dict) else found
 
 
@@ -130,7 +131,7 @@ def _check_additions(field: _List, old: list[Any], new: list[Any], parsed: Parse
 
 def _check_env(_before: Spec, after: Spec, parsed: ParsedArgs) -> Iterator[str]:
     for entry in parsed.get_list("env-add"):
-        if "=" not in entry and entry in get_field(after, f"{_CONTAINER}.Env"):
+        if "=" not in entry and entry in dig(after, f"{_CONTAINER}.Env"):
             yield f"--env-add {entry} unsets the variable: it has no value, and none in this shell"
 
 
@@ -155,7 +156,7 @@ def _host_pairs(entries: list[str] | None) -> list[tuple[str, str]]:
 
 
 def _check_hosts(before: Spec, after: Spec, parsed: ParsedArgs) -> Iterator[str]:
-    old, new = (_host_pairs(get_field(spec, f"{_CONTAINER}.Hosts")) for spec in (before, after))
+    old, new = (_host_pairs(dig(spec, f"{_CONTAINER}.Hosts")) for spec in (before, after))
     remaining = old
     for text in parsed.get_list("host-rm"):
         name, _, address = text.partition(":")
@@ -194,7 +195,7 @@ def _format_port(port: dict[str, Any]) -> str:
 
 
 def _check_ports(before: Spec, after: Spec, parsed: ParsedArgs) -> Iterator[str]:
-    old, new = (get_field(spec, "EndpointSpec.Ports") or [] for spec in (before, after))
+    old, new = (dig(spec, "EndpointSpec.Ports") or [] for spec in (before, after))
     removals = parsed.get_list("publish-rm")
     for port in removals:
         flag = f"--publish-rm {_format_port(port)}"
@@ -228,7 +229,7 @@ def _check_ports(before: Spec, after: Spec, parsed: ParsedArgs) -> Iterator[str]
 
 def _is_granted(spec: Spec, capability: str) -> bool:
     added, dropped = (
-        {normalize_capability(name) for name in get_field(spec, f"{_CONTAINER}.{field}") or []}
+        {normalize_capability(name) for name in dig(spec, f"{_CONTAINER}.{field}") or []}
         for field in ("CapabilityAdd", "CapabilityDrop")
     )
     if "ALL" in added:

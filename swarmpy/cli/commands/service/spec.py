@@ -42,14 +42,6 @@ def ensure_section(spec: Spec, path: str) -> Spec:
     return spec
 
 
-def get_field(spec: Spec, path: str) -> Any:
-    """Return the value at a dotted path without creating it."""
-    value: Any = spec
-    for name in path.split("."):
-        value = (value or {}).get(name)
-    return value
-
-
 def set_field(spec: Spec, path: str, value: Any, *, pointer: bool = False) -> None:
     """Set the field at a dotted path.
 

@@ -19,7 +19,6 @@ from swarmpy.cli.commands.service.spec import (
     apply_fields,
     apply_volume_affinity,
     ensure_section,
-    get_field,
     set_field,
 )
 from swarmpy.cli.commands.service.waiting.port_conflicts import (
@@ -35,6 +34,7 @@ from swarmpy.cli.parser.structured_values import mount_notes
 from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.client.api import Client, path_segment
 from swarmpy.client.autoscale import refuse_manual_count
+from swarmpy.model.dotted import dig
 from swarmpy.model.syntax.grammar import normalize_capability
 lazy from swarmpy.cli.commands.service.image_registry import resolve_image
 lazy from swarmpy.cli.commands.service.networks import update_attachments
@@ -53,7 +53,7 @@ def update(parsed: ParsedArgs) -> int:
     client = Client(parsed.host)
     reference = parsed.args[0]
     service = client.get(f"/services/{path_segment(reference)}")
-    old_image = str(get_field(service["Spec"], f"{_CONTAINER}.Image") or "")
+    old_image = str(dig(service["Spec"], f"{_CONTAINER}.Image") or "")
     query: dict[str, str] = {}
     headers: dict[str, str] = {}
     if parsed.get_bool("rollback"):
@@ -117,7 +117,7 @@ def _wait(client: Client, reference: str, parsed: ParsedArgs) -> None:
 
 def _refuse_unset_variables(spec: Spec, parsed: ParsedArgs) -> None:
     """Raise CommandError if `--env-add NAME` would take a value away, because this shell lacks it."""
-    values = dict(entry.partition("=")[::2] for entry in get_field(spec, f"{_CONTAINER}.Env") or ())
+    values = dict(entry.partition("=")[::2] for entry in dig(spec, f"{_CONTAINER}.Env") or ())
     for entry in parsed.get_list("env-add"):
         if "=" not in entry and values.get(entry) and entry not in parsed.get_list("env-rm"):
             name = escape_control(entry)
@@ -129,7 +129,7 @@ def _refuse_unset_variables(spec: Spec, parsed: ParsedArgs) -> None:
 
 def _warn_if_image_is_stale(before: Spec, after: Spec) -> None:
     """Warn if --image replaces no task because, without a digest, a tag that has moved looks unchanged."""
-    image = str(get_field(after, f"{_CONTAINER}.Image"))
+    image = str(dig(after, f"{_CONTAINER}.Image"))
     if "@" not in image and all(
         before.get(part) == after.get(part) for part in ("TaskTemplate", "EndpointSpec")
     ):
@@ -194,9 +194,7 @@ def _update_labels(spec: Spec, parsed: ParsedArgs) -> None:
             removed = {
                 text.partition("=")[0] if flag == "sysctl" else text for text in parsed.get_list(f"{flag}-rm")
             }
-            remaining = {
-                key: value for key, value in (get_field(spec, path) or {}).items() if key not in removed
-            }
+            remaining = {key: value for key, value in (dig(spec, path) or {}).items() if key not in removed}
             set_field(spec, path, {**remaining, **parse_key_values(parsed.get_list(f"{flag}-add"))})
 
 
@@ -207,7 +205,7 @@ def _update_lists(spec: Spec, parsed: ParsedArgs) -> None:
         ("constraint", "TaskTemplate.Placement.Constraints"),
     ):
         if parsed.has(f"{flag}-add", f"{flag}-rm"):
-            merged = [*(get_field(spec, path) or []), *parsed.get_list(f"{flag}-add")]
+            merged = [*(dig(spec, path) or []), *parsed.get_list(f"{flag}-add")]
             set_field(
                 spec, path, sorted(item for item in merged if item not in parsed.get_list(f"{flag}-rm"))
             )
@@ -233,7 +231,7 @@ def _update_env(spec: Spec, parsed: ParsedArgs) -> None:
             spec,
             path,
             _merge_by_key(
-                get_field(spec, path) or [],
+                dig(spec, path) or [],
                 parsed.get_list("env-add"),
                 set(parsed.get_list("env-rm")),
                 _key_of,
@@ -249,7 +247,7 @@ def _update_mounts(spec: Spec, parsed: ParsedArgs) -> None:
     targets = [item["Target"] for item in added]
     if len(set(targets)) < len(targets):
         raise CommandError("duplicate mount target")
-    mounts = _merge_by_key(get_field(spec, path) or [], added, set(), lambda item: str(item["Target"]))
+    mounts = _merge_by_key(dig(spec, path) or [], added, set(), lambda item: str(item["Target"]))
     mounts = [mount for mount in mounts if mount["Target"] not in parsed.get_list("mount-rm")]
     set_field(spec, path, sorted(mounts, key=lambda item: (item.get("Source") or "", item["Target"])))
 
@@ -258,7 +256,7 @@ def _update_dns(spec: Spec, parsed: ParsedArgs) -> None:
     for flag, name in (("dns", "Nameservers"), ("dns-search", "Search"), ("dns-option", "Options")):
         if parsed.has(f"{flag}-add", f"{flag}-rm"):
             path = f"{_CONTAINER}.DNSConfig.{name}"
-            merged = [*(get_field(spec, path) or []), *parsed.get_list(f"{flag}-add")]
+            merged = [*(dig(spec, path) or []), *parsed.get_list(f"{flag}-add")]
             set_field(
                 spec, path, sorted({item for item in merged if item not in parsed.get_list(f"{flag}-rm")})
             )
@@ -272,7 +270,7 @@ def _update_hosts(spec: Spec, parsed: ParsedArgs) -> None:
         (name, address) for name, _, address in (text.partition(":") for text in parsed.get_list("host-rm"))
     ]
     result: dict[str, None] = {}
-    for entry in get_field(spec, f"{_CONTAINER}.Hosts") or []:
+    for entry in dig(spec, f"{_CONTAINER}.Hosts") or []:
         address, *names = entry.split()
         names = [
             item for item in names if not any(name == item and ip in ("", address) for name, ip in removed)
@@ -287,7 +285,7 @@ def _update_placement(spec: Spec, parsed: ParsedArgs) -> None:
     if parsed.has("placement-pref-add", "placement-pref-rm"):
         path = "TaskTemplate.Placement.Preferences"
         removed = parsed.get_list("placement-pref-rm")
-        remaining = [item for item in get_field(spec, path) or [] if item not in removed]
+        remaining = [item for item in dig(spec, path) or [] if item not in removed]
         set_field(spec, path, [*remaining, *parsed.get_list("placement-pref-add")])
 
 
@@ -296,7 +294,7 @@ def _update_generic_resources(spec: Spec, parsed: ParsedArgs) -> None:
         return
 
     merged = _merge_by_key(
-        get_field(spec, _GENERIC_RESOURCES) or [],
+        dig(spec, _GENERIC_RESOURCES) or [],
         check_generic_resources(parsed.get_list("generic-resource-add")),
         set(),
         resource_kind,
@@ -327,7 +325,7 @@ def _update_ports(spec: Spec, parsed: ParsedArgs) -> None:
     if not parsed.has("publish-add", "publish-rm"):
         return
     removed = {_port_key(item)[1:] for item in parsed.get_list("publish-rm")}
-    old = get_field(spec, "EndpointSpec.Ports") or []
+    old = dig(spec, "EndpointSpec.Ports") or []
     ports = {_port_key(item): item for item in old if _port_key(item)[1:] not in removed}
     extended = {_port_key(item) for item in old if any(_port_extensions(item))}
     for one in parsed.get_list("publish-add"):
@@ -347,7 +345,7 @@ def _update_ulimits(spec: Spec, parsed: ParsedArgs) -> None:
         path = f"{_CONTAINER}.Ulimits"
         removed = {_key_of(text) for text in parsed.get_list("ulimit-rm")}
         merged = _merge_by_key(
-            get_field(spec, path) or [],
+            dig(spec, path) or [],
             parsed.get_list("ulimit-add"),
             removed,
             lambda item: str(item["Name"]),

@@ -9,11 +9,11 @@ from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
 from swarmpy.compose import build as sections
-from swarmpy.compose.equivalents import dig
 from swarmpy.compose.scope import Scope
 from swarmpy.features.images.cli.handlers import IMAGES, push_image
 from swarmpy.features.stacks.cli.handlers import list_stack_objects
 from swarmpy.model import platforms
+from swarmpy.model.dotted import dig
 from swarmpy.model.labels import BUILT_LABEL
 lazy from swarmpy.features.images.cli import build_plan
 lazy from swarmpy.features.images.cli.build import EMULATION_HINT, NoEmulatorError, build_all
