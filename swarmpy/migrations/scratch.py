@@ -41,7 +41,7 @@ def of_services(state: ClusterState) -> Iterator[Put]:
 def _cache_volumes(state: ClusterState, service: Service) -> set[str]:
     """Return the paths of the image's volumes, if it is a cache that was not asked to keep its data."""
     container = service.view.task_template.container
-    words = " ".join((*container.command, *container.args, *container.env))
+    words = " ".join(container.settings)
     if databases.of_image(repository_of(container.image)) not in _CACHES or _PERSISTENCE.search(words):
         return set()
     paths = {one.kept_for.path for one in kept.kept_by_service(state).get(service.name, ()) if one.kept_for}

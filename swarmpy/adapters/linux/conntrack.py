@@ -8,7 +8,6 @@ Uses raw netlink because a dump can hold a hundred thousand flows.
 """
 
 import errno
-import ipaddress
 import struct
 from collections.abc import Callable, Set
 from dataclasses import dataclass, field
@@ -137,12 +136,8 @@ def _parse_tuple(data: bytes) -> tuple[int, str, str, int, int]:
     target = ip_attrs.get(2) or ip_attrs.get(4) or b""
     return (
         int.from_bytes(proto_attrs.get(1, b"")),
-        _format_address(source),
-        _format_address(target),
+        ip_config.format_address(source),
+        ip_config.format_address(target),
         int.from_bytes(proto_attrs.get(3, b"")),
         int.from_bytes(proto_attrs.get(2, b"")),
     )
-
-
-def _format_address(address: bytes) -> str:
-    return str(ipaddress.ip_address(address)) if address else ""

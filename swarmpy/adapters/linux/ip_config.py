@@ -116,12 +116,12 @@ def routes(family: int = socket.AF_INET) -> list[Route]:
             table_id = read_uint(attrs.get(15)) or table
             found.append(
                 Route(
-                    f"{_format_address(target)}/{length}" if length else "",
+                    f"{format_address(target)}/{length}" if length else "",
                     read_uint(attrs.get(4)),
-                    _format_address(attrs.get(5)),
+                    format_address(attrs.get(5)),
                     table_id,
                     read_uint(attrs.get(6)),
-                    _format_address(attrs.get(7)),
+                    format_address(attrs.get(7)),
                 )
             )
         return found
@@ -207,5 +207,6 @@ def write_sysctl(path: str, value: str) -> None:
         raise NetworkError(f"cannot set sysctl net/{path} to {value}: {error.strerror}") from None
 
 
-def _format_address(payload: bytes | None) -> str:
+def format_address(payload: bytes | None) -> str:
+    """Return the address in a netlink attribute, or "" if that is absent."""
     return str(ipaddress.ip_address(payload)) if payload else ""

@@ -231,7 +231,7 @@ def _read_routing(family: int) -> tuple[set[_Rule], set[_Hop]]:
             rule = _Rule(
                 read_uint(attrs.get(6)),
                 read_uint(attrs.get(10)),
-                _format_address(attrs.get(2)),
+                ip_config.format_address(attrs.get(2)),
                 (attrs.get(22) or b"\0")[0],
                 read_uint(attrs.get(15)),
             )
@@ -259,10 +259,6 @@ def _rule_messages(kind: int, flags: int, family: int, rules: Iterable[_Rule]) -
 
 def _hop_messages(kind: int, flags: int, hops: Iterable[_Hop]) -> list[Message]:
     return [Message(kind, flags, ip_config.route_body(*hop)) for hop in sorted(hops)]
-
-
-def _format_address(payload: bytes | None) -> str:
-    return str(ipaddress.ip_address(payload)) if payload else ""
 
 
 def validate_returns(returns: Iterable[Return], max_zone: int) -> None:

@@ -112,7 +112,7 @@ async def disk_usage(directory: Path, *, apparent: bool = False) -> int:
         return int(total)
 
 
-def is_empty(directory: Path) -> bool:
+def is_empty(directory: Path | int) -> bool:
     """Return whether the directory has no entries. Raises OSError."""
     with os.scandir(directory) as entries:
         return next(entries, None) is None

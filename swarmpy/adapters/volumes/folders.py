@@ -9,6 +9,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from swarmpy.adapters.volumes import shipped
+from swarmpy.adapters.volumes.files import is_empty
 from swarmpy.model import bundles
 from swarmpy.plan.agent.tasks.mounts import VolumeFolders
 
@@ -24,7 +25,7 @@ def create(mountpoint: str, wanted: VolumeFolders) -> None:
     try:
         fcntl.flock(root, fcntl.LOCK_EX)  # no other task may start while the files are incomplete
         found = os.fstat(root)
-        if (found.st_uid, stat.S_IMODE(found.st_mode)) == (0, 0o755) and _is_empty(root):
+        if (found.st_uid, stat.S_IMODE(found.st_mode)) == (0, 0o755) and is_empty(root):
             _hand_over(root, wanted)
             entries = bundles.unpack(wanted.committed) if wanted.committed else []
             entries += (bundles.Entry(path=path, data=data) for path, data in wanted.placeholders)
@@ -67,11 +68,6 @@ def link(mountpoint: str, path: str, destination: str) -> None:
                 hidden = f"{name}.hidden-{found.st_ctime_ns}"
                 os.rename(name, hidden, src_dir_fd=directory, dst_dir_fd=directory)
         os.symlink(destination, name, dir_fd=directory)
-
-
-def _is_empty(directory: int) -> bool:
-    with os.scandir(directory) as entries:
-        return next(entries, None) is None
 
 
 def _open_path(root: int, names: list[str], wanted: VolumeFolders, opened: ExitStack) -> int:

@@ -8,13 +8,13 @@ every new rule, which stored services may break.
 import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from ipaddress import ip_address
 from typing import Any
 
 import msgspec
 
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.network import fixed
+from swarmpy.model.network.addressing import is_ip
 from swarmpy.model.specs import (
     ContainerSpec,
     DNSConfig,
@@ -221,7 +221,7 @@ def _check_hostname(text: str) -> None:
 
 def _check_dns(config: DNSConfig) -> None:
     for server in config.nameservers:
-        if not _is_ip(server):
+        if not is_ip(server):
             raise InvalidArgument(f"invalid DNS server {server!r}: must be an IP address")
     for label, values in (("search domain", config.search), ("option", config.options)):
         for value in values:
@@ -231,16 +231,8 @@ def _check_dns(config: DNSConfig) -> None:
 
 def _check_host_entry(entry: str) -> None:
     fields = entry.split()
-    if len(fields) < 2 or not (fields[0] == "host-gateway" or _is_ip(fields[0])):
+    if len(fields) < 2 or not (fields[0] == "host-gateway" or is_ip(fields[0])):
         raise InvalidArgument(f"invalid host entry {entry!r}: must be an IP address followed by a name")
-
-
-def _is_ip(text: str) -> bool:
-    try:
-        ip_address(text)
-    except ValueError:
-        return False
-    return True
 
 
 def _check_network(network: NetworkAttachment) -> None:

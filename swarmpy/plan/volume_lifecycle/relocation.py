@@ -14,7 +14,7 @@ from swarmpy.model import ids
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.volumes import REQUIRED
 from swarmpy.model.lifecycle import Availability, TaskState
-from swarmpy.model.objects import Node, Task, Volume, VolumeMove
+from swarmpy.model.objects import Node, Task, Volume, VolumeMove, VolumeRestore
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import constraints
 from swarmpy.plan.lookup.namespaces import partners
@@ -32,10 +32,10 @@ from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
 FIRST_RETRY, MAX_RETRY = SECOND, 300 * SECOND
-"""The backoff (ns) after a failed move, which doubles with each attempt."""
+"""The backoff (ns) after a failed move or restore, which doubles with each attempt."""
 MAX_REMEMBERED_FAILURES = 10
 FAILURE_RETENTION = 60 * SECOND
-"""How long (ns) the failure of a requested move is kept, for the clients that follow it."""
+"""How long (ns) the failure of a requested move or restore is kept, for the clients that follow it."""
 
 
 def plan(now: int, state: ClusterState) -> Plan:
@@ -47,7 +47,7 @@ def plan(now: int, state: ClusterState) -> Plan:
     for volume in state.moving_volumes():
         assert volume.move is not None
         move = volume.move
-        is_over = _due(move) <= now or not (move.requested or move.id in needed)
+        is_over = retry_time(move) <= now or not (move.requested or move.id in needed)
         moves[volume.id] = None if is_over else move
         if not is_over and move.phase != "failed":
             tasks = next_tasks(state, [volume.name], volume.node_id)
@@ -62,7 +62,7 @@ def plan(now: int, state: ClusterState) -> Plan:
         for key, move in moves.items()
         if (volume := state.volumes[key]).move != move
     ]
-    wake_at = earliest(_due(move) for move in moves.values() if move and move.phase == "failed")
+    wake_at = earliest(retry_time(move) for move in moves.values() if move and move.phase == "failed")
     return Plan((*changes, *_gather_readers(state), *_gather_sharers(state)), wake_at)
 
 
@@ -90,8 +90,8 @@ def must_leave(state: ClusterState, volume: Volume, node: Node | None = None) ->
     return False
 
 
-def _due(move: VolumeMove) -> int:
-    """Return when a failed move is tried again or dropped (cluster time, ns)."""
+def retry_time(move: VolumeMove | VolumeRestore) -> int:
+    """Return when a failed move or restore is tried again or dropped (cluster time, ns)."""
     if move.phase != "failed":
         return 1 << 63
     backoff = min(FIRST_RETRY << len(move.failed_on), MAX_RETRY)

@@ -1,18 +1,16 @@
 """The volumes that a stack declares `external`. A new mount of one that no node has is refused."""
 
 import difflib
-import re
 from collections.abc import Collection, Iterable, Iterator
 
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.specs import Mount, ServiceSpec
+from swarmpy.model.storage import is_anonymous
 from swarmpy.plan.volumes.mounts import is_plain, requested_volume
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_LISTED = 10
-_ENGINE_NAME = re.compile(r"[0-9a-f]{64}")
-"""What the Engine calls an anonymous volume."""
 
 
 def _volume_mounts(spec: ServiceSpec) -> Iterator[Mount]:
@@ -42,7 +40,7 @@ def expected_names(state: ClusterState, specs: Iterable[ServiceSpec]) -> set[str
 
 def refusal(name: str, existing: Collection[str], problems: Collection[str]) -> FailedPrecondition:
     """Return the error for a new mount of `name`. `problems` say why some nodes did not answer."""
-    named = sorted(other for other in existing if not _ENGINE_NAME.fullmatch(other))
+    named = sorted(other for other in existing if not is_anonymous(other))
     closest = difflib.get_close_matches(name, named, MAX_LISTED, cutoff=0)
     rest = f" and {len(named) - len(closest)} more" if len(named) > len(closest) else ""
     others = f"existing volumes: {', '.join(closest)}{rest}" if closest else "there are no other volumes"

@@ -10,15 +10,12 @@ from typing import Any
 
 import msgpack
 
-from swarmpy.model.errors import ClusterError
+from swarmpy.adapters.wire.codec import to_remote_error
 from swarmpy.pki import authorization
 from swarmpy.ports import (
-    AmbiguousError,
     Body,
     CallHandler,
     ChannelHandler,
-    NoQuorumError,
-    NotLeaderError,
     Peer,
     RemoteError,
     TransportError,
@@ -28,21 +25,6 @@ from swarmpy.sim.runtime.loop import Process
 from swarmpy.sim.runtime.network import SimNet
 
 ANONYMOUS_PEER = Peer("", authorization.NO_ROLE, "", "")
-
-
-def to_remote_error(error: BaseException) -> RemoteError | None:
-    """Convert a handler's exception as the real transport does. Return None for an unexpected one."""
-    if isinstance(error, RemoteError):
-        return error
-    if isinstance(error, ClusterError):
-        return RemoteError(type(error).__name__, error.message)
-    if isinstance(error, NotLeaderError):
-        return RemoteError("Unavailable", str(error), {"reason": "not_leader", "leader": error.leader})
-    if isinstance(error, AmbiguousError):
-        return RemoteError("Ambiguous", str(error), {"reason": "ambiguous"})
-    if isinstance(error, NoQuorumError):
-        return RemoteError("Unavailable", str(error), {"reason": "no_quorum"})
-    return None
 
 
 class SimTransport:

@@ -1,7 +1,6 @@
 """`DockerStorage`: lists and removes the Engine's images and build cache. Nothing is ever forced."""
 
 import json
-import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 from urllib.parse import quote
@@ -9,13 +8,13 @@ from urllib.parse import quote
 from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.features.disks.plan.ledger import CacheRecord, EngineImage
 from swarmpy.model.images import canonical_name
+from swarmpy.model.storage import is_anonymous
 from swarmpy.model.syntax.timestamps import parse_timestamp
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, task_of
 from swarmpy.ports import EngineError
 
 TIMEOUT = 120.0
 """Seconds for a removal, or for listing the build cache, for which older Engines measure all volumes."""
-_ANONYMOUS_VOLUME = re.compile("[0-9a-f]{64}")
 
 
 class DockerStorage:
@@ -126,5 +125,5 @@ def _is_finished_task(container: Mapping[str, Any], cluster_id: str) -> bool:
         container.get("State") in ("exited", "dead")
         and labels.get(CLUSTER_LABEL) == cluster_id
         and any(name.endswith(f".{task_of(name.lstrip('/'), labels)}") for name in names)
-        and not any(map(_ANONYMOUS_VOLUME.fullmatch, volumes))
+        and not any(map(is_anonymous, volumes))
     )

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from swarmpy.adapters.volumes.files import sync_directory
 from swarmpy.features.replication.adapter import attributes
 from swarmpy.features.replication.adapter.space import metadata_size
 
@@ -51,15 +52,6 @@ def reserve(directory: Path, size: int) -> None:
                 fcntl.ioctl(opened, _SET_CAPACITY)
     for path in (directory, directory.parent, directory.parent.parent):
         sync_directory(path)
-
-
-def sync_directory(directory: Path) -> None:
-    """Make the directory's entries durable."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _loop_devices(path: Path) -> Iterator[Path]:

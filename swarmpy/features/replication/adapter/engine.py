@@ -11,7 +11,6 @@ from urllib.parse import quote
 from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.volumes import files
 from swarmpy.features.replication.adapter import attributes
-from swarmpy.features.replication.adapter.backing import sync_directory
 from swarmpy.features.replication.port import ReplicaError
 from swarmpy.ports import EngineError
 
@@ -74,7 +73,7 @@ def vacate(directory: Path) -> None:
         directory.rename(directory.with_name(_SET_ASIDE + secrets.token_hex(4)))
     directory.mkdir(exist_ok=True)
     set_immutable(directory, immutable=True)
-    sync_directory(directory.parent)
+    files.sync_directory(directory.parent)
 
 
 def set_aside(directory: Path) -> list[Path]:
@@ -90,4 +89,4 @@ def move_in(directory: Path) -> None:
     set_immutable(directory, immutable=False)
     with suppress(FileNotFoundError):
         directory.with_name(COPIED_OUT).rename(directory)
-    sync_directory(directory.parent)
+    files.sync_directory(directory.parent)

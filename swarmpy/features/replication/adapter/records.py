@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from swarmpy.features.replication.adapter.backing import sync_directory
+from swarmpy.adapters.volumes.files import sync_directory
 from swarmpy.model import decoding
 from swarmpy.model.drbd import Link
 

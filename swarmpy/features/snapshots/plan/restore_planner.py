@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeRestore
-from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volume_lifecycle.moves import misfit, next_tasks, node_info
+from swarmpy.plan.volume_lifecycle.relocation import MAX_REMEMBERED_FAILURES, retry_time
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.durability import safety
 from swarmpy.plan.volumes.mounts import mounts_volume, user_of
@@ -23,11 +23,6 @@ from swarmpy.plan.volumes.restores import is_restoring, name_for, restore_of
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
-FIRST_RETRY, MAX_RETRY = SECOND, 300 * SECOND
-"""The backoff (ns) after a failed attempt, which doubles each time."""
-FAILURE_RETENTION = 60 * SECOND
-"""How long (ns) the failure of a requested restore is kept, for the client that follows it."""
-MAX_REMEMBERED_FAILURES = 10
 MAX_CHANGES = 200
 """Volumes per plan, which bounds its Raft entry."""
 MAX_PER_NODE = 2
@@ -79,7 +74,7 @@ def plan(now: int, state: ClusterState) -> Plan:
     unplaced: list[Volume] = []
     for volume in state.restoring_volumes():
         restore = restore_of(volume)
-        is_over = _due(restore) <= now if restore.requested else _is_old_copy(volume)
+        is_over = retry_time(restore) <= now if restore.requested else _is_old_copy(volume)
         if is_over:
             changes.append(end(volume, "its restore is over"))
         elif restore.requested:
@@ -99,7 +94,7 @@ def plan(now: int, state: ClusterState) -> Plan:
             if len(changes) >= MAX_CHANGES:
                 break
     failed = (item.restore for item in state.restoring_volumes())
-    return Plan(tuple(changes), earliest(_due(one) for one in failed if one and one.phase == "failed"))
+    return Plan(tuple(changes), earliest(retry_time(one) for one in failed if one and one.phase == "failed"))
 
 
 def _is_old_copy(volume: Volume) -> bool:
@@ -108,14 +103,6 @@ def _is_old_copy(volume: Volume) -> bool:
     That happens if the data turns up on another node, or a user chooses or imports another copy.
     """
     return not volume.users and bool(volume.moved_to or volume.left_by)
-
-
-def _due(restore: VolumeRestore) -> int:
-    """Return when a failed restore is tried again or dropped (cluster time, ns)."""
-    if restore.phase != "failed":
-        return 1 << 63
-    backoff = min(FIRST_RETRY << len(restore.failed_on), MAX_RETRY)
-    return restore.since + (FAILURE_RETENTION if restore.requested else backoff)
 
 
 def _retried(now: int, state: ClusterState, volume: Volume) -> VolumeRestore | None:
@@ -128,7 +115,7 @@ def _retried(now: int, state: ClusterState, volume: Volume) -> VolumeRestore | N
     is_lost = not is_reachable(state.nodes.get(restore.target)) and not is_awaited
     if is_lost or (has_returned and not restore.written):
         return replace(again, target="", written=False)
-    if _due(restore) > now:
+    if retry_time(restore) > now:
         return None
     again = replace(again, failed_on=(*restore.failed_on, restore.target)[-MAX_REMEMBERED_FAILURES:])
     is_global = bool(volume.users) and not any(user.slot for user in volume.users)
