@@ -99,9 +99,9 @@ class _Forwarder:
                 return
             with remote:
                 local.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                sending = threading.Thread(target=_copy, args=(local, remote), daemon=True)
+                sending = threading.Thread(target=relay, args=(local, remote), daemon=True)
                 sending.start()
-                _copy(remote, local)
+                relay(remote, local)
                 sending.join()
 
     def _connect(self, port: int) -> socket.socket:
@@ -121,7 +121,7 @@ class _Forwarder:
         return remote
 
 
-def _copy(source: socket.socket, sink: socket.socket) -> None:
+def relay(source: socket.socket, sink: socket.socket) -> None:
     """Copy until the source ends or either side fails, and pass the end on as a half-close."""
     with suppress(OSError):
         while data := source.recv(CHUNK_BYTES):

@@ -3,28 +3,19 @@
 They then reach the same Engine as this command does, however it is connected.
 """
 
-import socket
 import socketserver
 import tempfile
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
+from swarmpy.cli.commands.task_access.port_forward import relay
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
 
-CHUNK_BYTES = 1 << 18
 POLL_INTERVAL = 0.02
 """Seconds until the listener notices that it should stop."""
-
-
-def _copy(source: socket.socket, target: socket.socket) -> None:
-    with suppress(OSError):
-        while data := source.recv(CHUNK_BYTES):
-            target.sendall(data)
-    with suppress(OSError):
-        target.shutdown(socket.SHUT_WR)
 
 
 @contextmanager
@@ -41,9 +32,9 @@ def engine_socket(client: Client) -> Iterator[str]:
                 warn(error.message)
                 return
             with daemon:
-                upload = threading.Thread(target=_copy, args=(self.request, daemon), daemon=True)
+                upload = threading.Thread(target=relay, args=(self.request, daemon), daemon=True)
                 upload.start()
-                _copy(daemon, self.request)
+                relay(daemon, self.request)
                 upload.join()
 
     class Server(socketserver.ThreadingUnixStreamServer):
