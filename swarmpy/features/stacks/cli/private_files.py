@@ -67,7 +67,8 @@ def review(copies: list[Copy], choices: list[dict[str, str]], exposed: Collectio
         if not (paths := [path for path in unnamed if (service, name_of(path)) not in public]):
             continue
         allow = shlex.join(f"{PUBLIC_FILE.name}={name}" for name in dict.fromkeys(map(name_of, paths)))
-        copied = f"{build.where}: the build of service {service} copies private files ({first_few(paths, MAX_LISTED)})"
+        listed = first_few(paths, MAX_LISTED)
+        copied = f"{build.where}: the build of service {service} copies private files ({listed})"
         advice = f"Add a line for each to {_ignore_file(build)}, or run 'swarmpy set {service} {allow}'"
         if service in exposed:
             errors.append(f"{copied}, which visitors of its published port may then download. {advice}")
