@@ -181,16 +181,6 @@ class RevocationList:
         self._serials = frozenset(serials)
         self._listeners: list[Callable[[], None]] = []
 
-    @property
-    def nodes(self) -> frozenset[str]:
-        """Revoked node IDs."""
-        return self._nodes
-
-    @property
-    def serials(self) -> frozenset[str]:
-        """Revoked certificate serials."""
-        return self._serials
-
     def subscribe(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` after every change. Returns an unsubscribe function."""
         self._listeners.append(listener)

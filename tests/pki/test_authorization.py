@@ -53,7 +53,7 @@ def test_own_node() -> None:
 def test_revoked() -> None:
     heard = []
     revoked = authorization.RevocationList(["n1"], ["ab"])
-    stop = revoked.subscribe(lambda: heard.append((revoked.nodes, revoked.serials)))
+    stop = revoked.subscribe(lambda: heard.append((revoked.check("n2", ""), revoked.check("", "cd"))))
     assert revoked.check("n1", "1").reason == authorization.REVOKED
     assert revoked.check("n2", "ab").reason == authorization.REVOKED
     assert revoked.check("n2", "1") is None
@@ -62,7 +62,8 @@ def test_revoked() -> None:
     assert heard == [], "nothing changed"
     revoked.revoke(node_id="n2")
     revoked.revoke(serial="cd")
-    assert heard[-1] == ({"n1", "n2"}, {"ab", "cd"})
+    assert [tuple(map(bool, denials)) for denials in heard] == [(True, False), (True, True)]
+    assert all([revoked.check("n1", ""), revoked.check("", "ab")]), "the earlier ones stay"
     revoked.replace([], [])
     assert revoked.check("n1", "ab") is None
     stop()
