@@ -8,7 +8,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.migrations.state import readable_by_previous
 from swarmpy.model.commands import JoinNode
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, Unavailable
 from swarmpy.model.ids import random_id
@@ -31,6 +30,7 @@ from swarmpy.plan.restore import restore
 from swarmpy.ports import EngineError, RemoteError, RestoreRequest, TransportError
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.migrations.state import readable_by_previous
 
 PROBE_TIMEOUT = 3.0
 """Seconds within which a manager from the backup must respond to count as running."""
