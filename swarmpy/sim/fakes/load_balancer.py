@@ -138,6 +138,11 @@ class Netfilter(KernelSubsystem):
         self.firewall = None
         self.trace.emit(self.name, "VXLAN firewall rules flushed")
 
+    def flush_ipsec(self) -> None:
+        """Simulate an external flush of the IPsec state."""
+        self.ipsec = None
+        self.trace.emit(self.name, "IPsec state flushed")
+
     def power_cut(self) -> None:
         """Drop all state, as on power loss."""
         self.sandboxes = {}
