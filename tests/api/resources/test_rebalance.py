@@ -1,36 +1,16 @@
 """POST /swarmpy/v1/rebalance and the progress route."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from types import SimpleNamespace
-from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
+from msgspec.structs import replace
 
-from swarmpy.model.errors import Unavailable
+from swarmpy.state.changes import Put
 from tests.api.conftest import SPEC, Rig
 from tests.plan.harness import spec
 from tests.plan.rebalance_harness import cluster
 
 REBALANCE = "/swarmpy/v1/rebalance"
-
-
-def answer(rig: Rig, reply: Any) -> list[str]:
-    """Have each node answer with `reply(task IDs)`. Returns the list of the nodes that get asked."""
-    asked: list[str] = []
-
-    @asynccontextmanager
-    async def open_stream(node: Any, _kind: str, params: Any) -> AsyncIterator[object]:
-        asked.append(node.hostname)
-        yield SimpleNamespace(recv=AsyncMock(side_effect=[reply(params["tasks"])]))
-
-    rig.control.open_stream = open_stream
-    return asked
-
-
-def no_volumes(tasks: list[str]) -> object:
-    return {"tasks": dict.fromkeys(tasks, ())}
 
 
 @pytest.mark.parametrize(
@@ -52,7 +32,6 @@ async def test_bad_request_changes_nothing(rig: Rig, body: dict[str, object], st
 
 async def test_balanced_service_is_listed_without_moves_and_not_written(rig: Rig) -> None:
     key = await rig.create(**SPEC)
-    answer(rig, no_volumes)
     before = rig.control.current
     listed = {"id": key, "name": "web", "running": False, "skipped": "", "staying": [], "moves": []}
     assert await rig.call("POST", REBALANCE, {"Services": ["web", key]}) == (200, {"services": [listed]})
@@ -62,24 +41,15 @@ async def test_balanced_service_is_listed_without_moves_and_not_written(rig: Rig
 
 
 @pytest.mark.parametrize("body", [{"All": True}, {"Services": ["web"]}])
-@pytest.mark.parametrize(
-    ("reply", "reason"),
-    [
-        (no_volumes, ""),
-        (lambda tasks: {"tasks": dict.fromkeys(tasks, ("/data",))}, "its image declares a volume at /data"),
-        (lambda _: {"tasks": {}}, "node a did not report its container"),
-        (lambda _: {"problem": "its Engine is down"}, "node a: its Engine is down"),
-        (lambda _: {"tasks": 7}, "node a sent a malformed"),
-        (lambda _: Unavailable("node a is not reachable"), "node a is not reachable"),
-        (lambda _: TimeoutError(), "node a did not answer in time"),
-    ],
-)
-async def test_task_moves_only_if_its_node_reports_no_image_volume(
-    rig: Rig, body: dict[str, object], reply: Any, reason: str
+@pytest.mark.parametrize("paths", [(), ("/data",)])
+async def test_task_moves_only_if_its_status_has_no_image_volume(
+    rig: Rig, body: dict[str, object], paths: tuple[str, ...]
 ) -> None:
-    rig.control.read_state = AsyncMock(return_value=cluster(spec("web", replicas=4)).state)
-    asked = answer(rig, reply)
+    stage = cluster(spec("web", replicas=4))
+    for task in list(stage.state.tasks):
+        stage.put(Put(replace(task, status=replace(task.status, image_volumes=paths))))
+    rig.control.read_state = AsyncMock(return_value=stage.state)
     [plan] = (await rig.call("POST", REBALANCE, body | {"Plan": True}))[1]["services"]
-    assert len(plan["moves"]) == (0 if reason else 2)
-    assert [reason in task["reason"] for task in plan["staying"]] == [True] * (4 if reason else 0)
-    assert asked == ["a"]
+    assert len(plan["moves"]) == (0 if paths else 2)
+    stays = ["its image declares a volume at /data" in task["reason"] for task in plan["staying"]]
+    assert stays == [True] * (4 if paths else 0)
