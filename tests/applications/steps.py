@@ -7,7 +7,8 @@ from tests.applications.catalog import Edit
 from tests.applications.client import HOST, text_of
 from tests.applications.deployment import STACK, WEB, Deployment
 
-_THREE_REPLICAS = Edit("compose.yaml", "  web:\n", "    deploy:\n      replicas: 3\n")
+_DEPLOY = Edit("compose.yaml", "  web:\n", "    deploy:\n")
+_THREE_REPLICAS = Edit("compose.yaml", _DEPLOY.text, "      replicas: 3\n")
 
 
 def good(deployment: Deployment) -> None:
@@ -52,12 +53,14 @@ def slow(deployment: Deployment) -> None:
 
 def scale(deployment: Deployment) -> None:
     """A single writer is refused by hand, and scales by its file."""
-    if _stops_first(deployment):
+    if _is_single_writer(deployment):
         before = deployment.tasks()
         refusal = deployment.swarmpy("service", "scale", f"{WEB}=3", status=1)
         assert "shared" in refusal
         assert "preferred" not in refusal
         assert deployment.tasks() == before
+    if _DEPLOY.text not in _compose_file(deployment):
+        deployment.edit(_DEPLOY)
     deployment.edit(_THREE_REPLICAS)
     deployment.release_good()
     nodes = list(deployment.tasks().values())
@@ -120,7 +123,7 @@ def _release_that_never_serves(deployment: Deployment, edit: Edit) -> str:
     deployment.assert_serves()
     if single_writer:
         assert "its data was put back too" in output
-    elif not _stops_first(deployment):
+    else:
         assert deployment.tasks() == before
         closed = {one.closed_release for one in deployment.steps[-1].exchanges}
         assert deployment.good_releases[-1] not in closed, "a connection to the good release was closed"
@@ -142,14 +145,11 @@ def _recover(deployment: Deployment, output: str) -> None:
 
 
 def _is_single_writer(deployment: Deployment) -> bool:
-    return deployment.application.single_writer and _stops_first(deployment)
+    return deployment.application.single_writer and _THREE_REPLICAS.text not in _compose_file(deployment)
 
 
-def _stops_first(deployment: Deployment) -> bool:
-    """Return whether `web` is one replica that writes to a volume, alone or beside its worker."""
-    application = deployment.application
-    compose_file = (deployment.project / "compose.yaml").read_text()
-    return (application.single_writer or application.has_worker) and _THREE_REPLICAS.text not in compose_file
+def _compose_file(deployment: Deployment) -> str:
+    return (deployment.project / "compose.yaml").read_text()
 
 
 STEPS: dict[str, Callable[[Deployment], None]] = {

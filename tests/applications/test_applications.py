@@ -1,5 +1,7 @@
 """With default settings and no health check, releases, scaling and drains fail no request.
 
+Django's one setting says that two versions can share its uploads.
+
 SWARMPY_STEPS=crash,drain pytest tests/applications -k node -s     some steps of one application
 """
 

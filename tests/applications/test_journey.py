@@ -89,12 +89,13 @@ def roll_back(site: Site, deployment: Deployment):
 
 
 def push_a_crash(site: Site, deployment: Deployment):
+    serving = deployment.tasks()
     with deployment.edited(catalog.DJANGO.crash):
         commit = site.project.push("Import a missing module", {"RELEASE": "crash"})
     site.ended(STACK, commit, "failed")
     wait_until(lambda: site.rows("stack", "history", STACK)[-1]["State"] == "succeeded", 90, "it is undone")
     site.notified(STACK)
-    deployment.assert_serves()
+    assert deployment.tasks() == serving
 
 
 def set_a_variable(site: Site, _deployment: Deployment):

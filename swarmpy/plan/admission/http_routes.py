@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterable, Iterator
 
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.routes import Settings, parse_settings
+from swarmpy.model.labels.volumes import LABEL, SHARED
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network import addressing
 from swarmpy.model.objects import Service
@@ -17,6 +18,8 @@ from swarmpy.plan.lookup.routes import cluster_settings, is_waiting, taken
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
+from swarmpy.plan.volumes.data import is_database
+from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
 NEARLY_FULL = 0.8
@@ -172,20 +175,35 @@ def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator
     spec = new.view
     at_once = not spec.is_global and 0 < spec.replicas <= (spec.update.parallelism or spec.replicas)
     overlaps = new.update_order == "start-first" or (wants_canary(spec) and runs_other_program(old, new))
-    if old.spec_version != new.spec_version and at_once and not overlaps and _could_overlap(state, new):
+    if old.spec_version == new.spec_version or not at_once or overlaps:
+        return
+    if remedy := _gap_remedy(state, new):
         hold = min((one.hold_timeout for one in spec.routes if not one.redirect), default=0)
         outcome = (
             f"requests wait meanwhile, and get 503 after {hold} s" if hold else "requests get 503 meanwhile"
         )
-        remedy = "use --update-order start-first, or more replicas"
         yield f"this update stops all tasks before their replacements run, so {outcome}: {remedy}"
 
 
-def _could_overlap(state: ClusterState, service: Service) -> bool:
-    """Return whether two of its tasks can run side by side. Otherwise stop-first is the safe choice."""
+def _gap_remedy(state: ClusterState, service: Service) -> str:
+    """Return how its tasks could run side by side, or "" if nothing suggests that this is safe.
+
+    Another service's mount of its volumes suggests so, but only the owner knows, and may have set an order.
+    """
+    spec = service.view
     sample = new_task(state.at, state, service, 1, origin="volume")
-    is_only_writer = has_one_replica(service) and exclusive_volumes(state, service, sample)
-    return not is_only_writer and not service.view.may_be_exclusive(service.shared_names)
+    own = exclusive_volumes(state, service, sample) if has_one_replica(service) else set()
+    if not own and not spec.may_be_exclusive(service.shared_names):
+        return "use --update-order start-first, or more replicas"
+    common = {item.name for item in service.shared_volumes}
+    if not own or own - common or spec.may_be_exclusive(common) or is_database(sample):
+        return ""
+    if spec.update_config is not None and spec.update_config.order:
+        return ""
+    return (
+        f"if two versions can use volume {listed(own)} at once, add '{LABEL}: {SHARED}' to its "
+        "deploy.labels; otherwise the update order stop-first ends this warning"
+    )
 
 
 def _address_warning(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:

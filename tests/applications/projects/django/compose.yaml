@@ -5,6 +5,8 @@ services:
     x-routes: ["shop.test,port=8000,tls=internal"]
     environment: [POSTGRES_PASSWORD]
     volumes: ["media:/app/media"]
+    deploy:
+      labels: {io.swarmpy.volume-affinity: shared}
   worker:
     build: .
     command: rq worker --url redis://redis

@@ -4,6 +4,8 @@ services:
     depends_on: [app]
     x-routes: ["shop.test,port=80,tls=internal,max-requests=64"]
     volumes: ["socket:/run/php", "static:/srv/static:ro", "uploads:/srv/uploads:ro"]
+    deploy:
+      labels: {io.swarmpy.volume-affinity: shared}
   app:
     build: .
     links: [db]

@@ -4,6 +4,8 @@ services:
     depends_on: [app]
     x-routes: ["shop.test,port=80,tls=internal,max-requests=64"]
     volumes: ["static:/srv/static", "uploads:/srv/uploads"]
+    deploy:
+      labels: {io.swarmpy.volume-affinity: shared}
   app:
     build: .
     command: >
