@@ -54,8 +54,9 @@ def test_new_image_replaces_only_the_files_that_no_task_has_changed(cluster: Clu
     def site() -> list[str]:
         return shell(cluster, "site", "cd /site; ls -A; cat link seed upload /state/file")
 
-    def expected(version: str) -> list[str]:
-        return ["code", "link", f"only{version}", "seed", "upload", version, "mine", "new", "kept"]
+    def expected(version: str, *only: str) -> list[str]:
+        """The task has written to the volume, so the files that `only` one image has stay."""
+        return ["code", "link", *only, "seed", "upload", version, "mine", "new", "kept"]
 
     one, two = (build(cluster, f"site:{number}", SITE.format(number)) for number in (1, 2))
     before = {node: volumes(cluster, node) for node in cluster.nodes()}
@@ -67,16 +68,16 @@ def test_new_image_replaces_only_the_files_that_no_task_has_changed(cluster: Clu
     [first] = cluster.tasks("site")
     cluster.engine("kill", *cluster.container_ids("site", first["Node"]), node=first["Node"])
     wait_until(lambda: {task["ID"] for task in cluster.tasks("site")} - {first["ID"]}, 60, "it restarts")
-    assert site() == expected("1")
+    assert site() == expected("1", "only1")
     cluster.swarmpy("service", "update", "-q", "--image", two, "site")
-    assert site() == expected("2")
+    assert site() == expected("2", "only1", "only2")
     cluster.swarmpy("node", "update", "--availability", "drain", first["Node"])
     try:
         wait_until(lambda: {task["Node"] for task in cluster.tasks("site")} - {first["Node"]}, 90, "it moves")
     finally:
         cluster.swarmpy("node", "update", "--availability", "active", first["Node"])
     cluster.swarmpy("service", "rollback", "-q", "site")
-    assert site() == expected("1")
+    assert site() == expected("1", "only1", "only2")
 
     cluster.swarmpy("service", "rm", "site")
     wait_removed(cluster, "site")

@@ -4,7 +4,6 @@ from collections.abc import Collection, Iterable, Iterator
 
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.routes import Settings, parse_settings
-from swarmpy.model.labels.volumes import LABEL, SHARED
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network import addressing
 from swarmpy.model.objects import Service
@@ -188,21 +187,21 @@ def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator
 def _gap_remedy(state: ClusterState, service: Service) -> str:
     """Return how its tasks could run side by side, or "" if nothing suggests that this is safe.
 
-    Another service's mount of its volumes suggests so, but only the owner knows, and may have set an order.
+    Another writer of its volumes suggests so, but only the owner knows, and may have set an order.
     """
     spec = service.view
     sample = new_task(state.at, state, service, 1, origin="volume")
     own = exclusive_volumes(state, service, sample) if has_one_replica(service) else set()
     if not own and not spec.may_be_exclusive(service.shared_names):
         return "use --update-order start-first, or more replicas"
-    common = {item.name for item in service.shared_volumes}
+    common = service.jointly_written
     if not own or own - common or spec.may_be_exclusive(common) or is_database(sample):
         return ""
     if spec.update_config is not None and spec.update_config.order:
         return ""
     return (
-        f"if two versions can use volume {listed(own)} at once, add '{LABEL}: {SHARED}' to its "
-        "deploy.labels; otherwise the update order stop-first ends this warning"
+        f"if two versions can use volume {listed(own)} at once, set --volume-affinity shared; otherwise "
+        "--update-order stop-first ends this warning"
     )
 
 

@@ -72,7 +72,7 @@ volumes:
 """
 
 
-def test_commit_keeps_an_image_volume_and_names_a_database_outside_it(site: Site, tmp_path: Path) -> None:
+def test_commit_keeps_an_image_volume_and_stops_for_a_database_outside_it(site: Site, tmp_path: Path) -> None:
     with closing(sqlite3.connect(database := tmp_path / "original")) as connection:
         connection.execute("create table notes (text)")
     site.project.push("First", {"compose.yaml": DIARY, "Dockerfile": DIARY_IMAGE, "code": "1", "seed": "1"})
@@ -80,11 +80,14 @@ def test_commit_keeps_an_image_volume_and_names_a_database_outside_it(site: Site
     site.run("exec", "diary_app", "sh", "-c", "mkdir -p /app/db; printf x >/data/seed; printf y >/db/file")
     site.run("cp", str(database), "diary_app:/app/db/notes.db")
 
-    log = site.ended("diary", site.project.push("Second", {"code": "2", "seed": "2"}), "succeeded")
+    log = site.ended("diary", site.project.push("Second", {"code": "2", "seed": "2"}), "failed")
+    assert "'swarmpy set diary_app keep=/app/db'" in log
+    assert site.run("exec", "diary_app", "cat", "/data/code") == "1"
+    site.run("set", "diary_app", "keep=/app/db")
+    site.run("stack", "follow", "diary")
     for service in ("diary_app", "diary_backup"):
         assert site.run("exec", service, "cat", "/data/code", "/data/seed", "/db/file") == "2xy"
-    assert "add the mount VOLUME:/app/db " in log
-    site.run("cp", log.partition("'swarmpy cp ")[2].split()[0], str(tmp_path / "fetched"))
+    site.run("cp", "diary_app:/app/db", str(tmp_path / "fetched"))
     assert (tmp_path / "fetched/notes.db").read_bytes() == database.read_bytes()
 
     typo = DIARY.replace('"db:/db"', '"db:/db", "diary_bd:/more"') + "  diary_bd: {external: true}\n"

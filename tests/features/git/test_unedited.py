@@ -232,10 +232,11 @@ def test_each_warning_is_under_its_own_service_once_and_names_keys(commits):
       b: {image: app:1, command: b, volumes: ["files:/files"]}
       c: {image: app:1, command: c, volumes: ["files:/files"]}\nvolumes: {files: {}}"""
     commits.follow("a=a.test,port=80")
-    warnings = [line for line in commits.push(text).splitlines() if "affinity" in line]
-    assert [line.partition(" gets ")[0] for line in warnings] == ["Warning: compose.yaml:2: service s_a"]
-    assert all(line.endswith("volume-affinity: required` under `deploy.labels`") for line in warnings)
+    assert "affinity" not in commits.push(text)
     output = commits.push(text.replace(":1", ":2"))
+    [warning] = (line for line in output.splitlines() if "affinity" in line)
+    assert warning.startswith("Warning: compose.yaml:2: service s_a: this update stops all tasks")
+    assert "volume-affinity: shared` under `deploy.labels`" in warning
     assert "changed: image\n" in output
     assert output.count("cannot look up") == 1
 

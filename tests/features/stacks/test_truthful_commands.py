@@ -75,6 +75,13 @@ async def test_repeated_warnings_shrink_to_one_line(deploy):
     assert len(warnings((await deploy("--all-warnings"))[1])) == 2
 
 
+async def test_a_release_says_that_a_node_did_not_search_for_databases(rig, deploy):
+    await deploy()
+    del rig.control.open_stream  # no node answers now
+    code, output = await deploy(text=FILE % 2)
+    assert (code, "a task could not be searched for SQLite databases" in output) == (0, True)
+
+
 async def test_propagation_names_the_nodes_that_are_behind_and_the_release_that_is_ending(rig, deploy):
     await deploy()
     service = rig.control.current.service_named("shop_db")

@@ -210,26 +210,34 @@ def test_a_single_replica_waits_for_its_old_task_whoever_else_writes(cluster, or
     assert [task.desired for task in cluster.slots("web")] == [TaskState.READY]
 
 
-@pytest.mark.parametrize("mounted", [MEDIA, READ_ONLY])
 @pytest.mark.parametrize(
     ("answer", "order"),
     [({"affinity": "shared"}, "start-first"), ({"UpdateConfig": {"Order": "stop-first"}}, "stop-first")],
 )
-def test_a_site_with_a_sidecar_is_told_of_its_gap_until_its_owner_decides(cluster, mounted, answer, order):
-    sidecar = worker(mounts=[mounted])
+def test_a_site_with_a_sidecar_is_told_of_its_gap_until_its_owner_decides(cluster, answer, order):
+    sidecar = worker()
     assert not cluster.deploy_stack(web(), sidecar)
     [warning] = cluster.deploy_stack(web(image="web:2"), sidecar)
     assert "requests wait meanwhile" in warning
-    assert "use volume media at once, add 'io.swarmpy.volume-affinity: shared'" in warning
+    assert "use volume media at once, set --volume-affinity shared" in warning
     assert not cluster.deploy_stack(web(image="web:2"), sidecar)
     assert not cluster.deploy_stack(web(image="web:3", **answer), sidecar)
     assert cluster.service("web").update_order == order
 
 
-@pytest.mark.parametrize("mounts", [[mount("own")], [MEDIA, mount("own") | {"Target": "/own"}]])
-def test_a_site_with_a_volume_to_itself_is_not_advised_to_share(cluster, mounts):
+@pytest.mark.parametrize(
+    ("mounts", "other"),
+    [
+        ([mount("own")], worker()),
+        ([MEDIA, mount("own") | {"Target": "/own"}], worker()),
+        ([MEDIA], worker(mounts=[READ_ONLY])),
+        ([MEDIA], worker(**JOB)),
+    ],
+    ids=["own volume", "one of two", "reader", "job"],
+)
+def test_a_site_that_is_a_volumes_only_writer_is_not_advised_to_share(cluster, mounts, other):
     for image in ("web:1", "web:2"):
-        assert not cluster.deploy_stack(web(image=image, mounts=mounts), worker())
+        assert not cluster.deploy_stack(web(image=image, mounts=mounts), other)
 
 
 def test_a_site_does_not_wait_for_its_workers_exit(cluster):
