@@ -52,6 +52,7 @@ def test_the_known_labels_are_those_of_the_reference():
         "namespaces-from": "container",
         "built": "service",
         "built-over": "service",
+        "private-files": "service",
     }
     assert (
         documented | {f"io.swarmpy.{name}": place for name, place in automatic.items()}
