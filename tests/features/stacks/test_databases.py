@@ -37,10 +37,13 @@ def test_a_new_secret_and_script():
     assert "a.sql, POSTGRES_PASSWORD_FILE has no effect" in text
 
 
-def test_a_port_that_needs_no_grant_is_pointed_out_once():
+@pytest.mark.parametrize(
+    ("image", "what"), [("postgres:17", "PostgreSQL"), ("app:1", "what may be PostgreSQL")]
+)
+def test_a_port_that_needs_no_grant_is_pointed_out_once(image, what):
     h = StackHarness()
-    texts = [warnings(h, {}, EndpointSpec={"Ports": [{"TargetPort": 5432}]}) for _ in range(2)]
-    assert ["opens PostgreSQL" in text for text in texts] == [True, False]
+    texts = [warnings(h, {"Image": image}, EndpointSpec={"Ports": [{"TargetPort": 5432}]}) for _ in range(2)]
+    assert [f"opens {what}" in text for text in texts] == [True, False]
 
 
 @pytest.mark.parametrize(("image", "is_database"), [("postgres:17", True), ("app:1", False)])
