@@ -144,6 +144,9 @@ write user rm guest
 write grant add shop port=8080
 read grant ls
 write grant rm shop port=8080
+write set shop closed-ports
+read set
+write set --rm shop closed-ports
 write context create bench {host}
 read context ls
 write context use default
