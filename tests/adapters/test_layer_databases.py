@@ -1,5 +1,6 @@
 """Which files in a container's writable layer are SQLite databases that its task has written."""
 
+import os
 import shutil
 import sqlite3
 from contextlib import closing
@@ -34,6 +35,28 @@ def test_database_of_the_image_counts_only_once_it_is_written(tmp_path):
         assert written_databases(str(layer), [str(image)]) == set()
         connection.execute("insert into notes values ('row')")
         assert written_databases(str(layer), [str(image)]) == {"/app.db"}
+
+
+def test_no_link_is_followed_and_no_pipe_or_unprintable_name_is_read(tmp_path):
+    layer, host = tmp_path / "layer", tmp_path / "host"
+    for path in (layer / "new.db", host / "a.db"):
+        create(path)
+    shutil.copy(host / "a.db", layer / "\udcff.db")
+    (layer / "folder-link").symlink_to(host)
+    (layer / "file-link").symlink_to(host / "a.db")
+    os.mkfifo(layer / "pipe")
+    assert written_databases(str(layer), []) == {"/new.db"}
+
+
+def test_changed_database_is_compared_with_the_layer_that_has_it(tmp_path):
+    layer, top, bottom = (tmp_path / name for name in ("layer", "top", "bottom"))
+    top.mkdir()
+    for name in ("opened.db", "changed.db"):
+        create(bottom / name)
+        os.utime(bottom / name, (1, 1))
+    shutil.copytree(bottom, layer)
+    (layer / "changed.db").touch()
+    assert written_databases(str(layer), [str(top), str(bottom)]) == {"/changed.db"}
 
 
 def test_likely_files_are_read_first_where_each_costs_a_request():

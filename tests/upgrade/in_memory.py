@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.git.adapter import loader, sources
 from swarmpy.features.git.port import LoadOptions
-from swarmpy.features.stacks.api import nodes
+from swarmpy.features.stacks.api import handlers
 from swarmpy.features.stacks.plan.deploy import Survey
 from swarmpy.features.stacks.plan.deploy.binds import paths_to_inspect
 from swarmpy.model.commands import RecordComposeReading
@@ -61,7 +61,8 @@ async def cluster() -> AsyncIterator[Rig]:
         found = dict.fromkeys(paths_to_inspect(deployed), Source(kind="directory"))
         return Survey({node.id: found for node in state.nodes})
 
-    with mock.patch.object(nodes, "inspect_sources", inspect):
+    caller = "handlers" if hasattr(handlers, "inspect_sources") else "nodes"  # the latter in the release
+    with mock.patch(f"swarmpy.features.stacks.api.{caller}.inspect_sources", inspect):
         async with asynccontextmanager(conftest.rig.__wrapped__)(SimpleNamespace(fixturenames=())) as rig:
             yield rig
 

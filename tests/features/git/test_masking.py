@@ -8,8 +8,8 @@ from swarmpy.features.git.adapter.wording import phrases_with
 from swarmpy.features.git.leader.log import BuildLog
 from swarmpy.features.stacks.plan.deploy.services import file_not_found
 from swarmpy.model import status_text
+from swarmpy.model.choices import SCRATCH
 from swarmpy.plan.access.masking import Mask
-from swarmpy.plan.volume_lifecycle.image_volumes import describe_kept
 
 
 async def log_with(value):
@@ -18,12 +18,16 @@ async def log_with(value):
     return BuildLog(mask)
 
 
-@pytest.mark.parametrize("value", ["rough", "declares", "and drains"])
+def message(*names):
+    return file_not_found("config", ", ".join(names)).message
+
+
+@pytest.mark.parametrize("value", ["ound", "found", "it with"])
 async def test_fixed_wording_stays_and_what_it_quotes_is_masked(value):
     log = await log_with(value)
-    assert value in describe_kept([])
-    log.say(describe_kept([value, f"x{value}y"]))
-    assert zlib.decompress(log.encode()).decode() == describe_kept(["***", "x***y"]) + "\n"
+    assert value in message()
+    log.say(message(value, f"x{value}y"))
+    assert zlib.decompress(log.encode()).decode() == message("***", "x***y") + "\n"
 
 
 async def test_an_error_keeps_its_wording_too():
@@ -32,9 +36,9 @@ async def test_an_error_keeps_its_wording_too():
 
 
 async def test_the_output_of_a_build_is_masked_whatever_it_says():
-    log = await log_with("rough")
-    log.write(describe_kept(["/data"]) + "\n")
-    assert b"rough" not in zlib.decompress(log.encode())
+    log = await log_with("ound")
+    log.write(message("site") + "\n")
+    assert b"ound" not in zlib.decompress(log.encode())
 
 
 def test_a_phrase_without_another_word_reveals_nothing():
@@ -45,7 +49,7 @@ def test_a_phrase_without_another_word_reveals_nothing():
 
 async def test_advice_about_an_images_path_can_be_copied():
     log = await log_with("postgres")
-    advice = describe_kept(["/var/lib/postgresql/data"])
+    advice = SCRATCH.command("shop_db", "/var/lib/postgresql/data")
     assert log.mask(advice) == advice
     assert log.mask("postgres://app:postgres@db/postgres -ppostgres") == "***://app:***@db/*** -p***"
 
