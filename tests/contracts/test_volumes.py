@@ -121,7 +121,7 @@ def test_the_root_keeps_its_owner_and_mode_unless_the_archive_has_it(house, top,
 def test_foreign_writers_run_mount_writable_and_are_no_tasks(host: Host) -> None:
     async def scenario(volumes: Volumes) -> None:
         keys = []
-        for name, cluster in (("task", "ours"), ("stranger", "theirs"), ("idle", "theirs")):
+        for name, cluster in (("task", "ours"), ("foreign", "theirs"), ("idle", "theirs")):
             body = host.house.body("serve")
             mounts = [
                 {"Type": "volume", "Source": "data", "Target": "/data"},
@@ -132,7 +132,7 @@ def test_foreign_writers_run_mount_writable_and_are_no_tasks(host: Host) -> None
             keys.append(await host.engine.create(name, body))
             if name != "idle":
                 await host.engine.start(keys[-1])
-        assert await volumes.foreign_writers("ours") == [ForeignWriter("data", "stranger")]
+        assert await volumes.foreign_writers("ours") == [ForeignWriter("data", "foreign")]
         for key in keys:
             await host.engine.remove(key)
         for volume in await volumes.find():
