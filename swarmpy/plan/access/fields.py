@@ -33,6 +33,7 @@ from swarmpy.model.labels.volumes import DISPOSABLE_LABEL, FROM_LABEL, parse_len
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.network import fixed
 from swarmpy.model.specs import base, container, files, network, service, task
+from swarmpy.model.storage import bound_path
 from swarmpy.plan import api_socket
 from swarmpy.plan.access.names import contested
 from swarmpy.plan.access.ownership import Owner, name_pattern, specs_of, stack_of
@@ -435,8 +436,14 @@ def _endpoint_options(subject: Subject, attachment: task.NetworkAttachment) -> I
 
 
 def _constraints(subject: Subject, placement: task.Placement) -> Iterable[Grant]:
+    """A deployment ties a service to the IDs of the nodes with its folders, which have their own grants."""
+    mounts = (
+        one for one in subject.spec.task_template.container.mounts if not api_socket.is_docker_socket(one)
+    )
+    has_folder = any(one.type == "bind" or bound_path(requested_volume(one).options) for one in mounts)
+    own = tuple(text for text in placement.constraints if not (has_folder and text.startswith("node.id==")))
     nodes = subject.owner.state.nodes.rows.values()
-    roles = {node.role for node in nodes if node_matches(placement.constraints, node)}
+    roles = {node.role for node in nodes if node_matches(own, node)}
     if roles == {Role.MANAGER} and any(node.role is Role.WORKER for node in nodes):
         return [Grant("managers")]
     return []

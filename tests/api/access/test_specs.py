@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from swarmpy.model.lifecycle import Role
 from tests.api.access.conftest import STACK, Team, container, deploy, image, service, update
 from tests.api.access.spec_patches import ROUTES, label, mount, port, task, volume
 
@@ -96,6 +97,20 @@ async def test_refused_until_granted(team: Team, patch: dict[str, Any], field: s
     await team.grant(grant)
     status, reply = await team.ci.call("POST", "/services/create", new)
     assert status != 403, reply
+
+
+async def test_a_granted_folder_may_tie_its_service_to_a_manager(team: Team) -> None:
+    [manager] = (node for node in team.state.nodes if node.role is Role.MANAGER)
+    await team.grant("bind=/srv/x")
+
+    async def create(constraint: str, *mounts: dict[str, str]) -> int:
+        patch = task(Placement={"Constraints": [constraint]}, ContainerSpec={"Mounts": list(mounts)})
+        return (await deploy(team.ci, query="?plan=true", Services=[service("shop_new", patch)]))[0]
+
+    folder = {"Type": "bind", "Source": "/srv/x", "Target": "/x"}
+    assert await create(f"node.id=={manager.id}") == 403
+    assert await create("node.role==manager", folder) == 403
+    assert await create(f"node.id=={manager.id}", folder) == 200
 
 
 FLAGS = [
