@@ -71,7 +71,7 @@ def _wants_separate_copies(state: ClusterState, service: Service, name: str) -> 
         return True
     if stays_at_one(service) or name in shared_by(state.services):
         return False
-    return strength == REQUIRED or (spreads_on_purpose(service) and not service.view.routes)
+    return strength == REQUIRED or (spreads_on_purpose(service.view) and not service.view.routes)
 
 
 def _expect_one_copy(state: ClusterState, name: str, one_id: str, other_id: str) -> bool:

@@ -89,7 +89,7 @@ def shared_volumes(state: ClusterState, service: Service) -> tuple[SharedVolume,
 
 
 def _reason_to_share(state: ClusterState, service: Service, volume: NamedVolume) -> SharingReason | None:
-    if not volume.writable or not stays_local(state, volume) or spreads_on_purpose(service):
+    if not volume.writable or not stays_local(state, volume) or spreads_on_purpose(service.view):
         return None
     name = volume.name
     spec = service.view
@@ -123,7 +123,7 @@ def _other_mounts(state: ClusterState, service: Service, name: str) -> Iterator[
 
 
 def _asks_for_copies(state: ClusterState, service: Service) -> bool:
-    is_asked = spreads_on_purpose(service) or affinity_of(state, service) == REQUIRED
+    is_asked = spreads_on_purpose(service.view) or affinity_of(state, service) == REQUIRED
     return is_asked and not stays_at_one(service)
 
 

@@ -21,7 +21,7 @@ from swarmpy.model.labels.volumes import (
     SHARED,
 )
 from swarmpy.model.objects import Service, Task, VolumeUser
-from swarmpy.model.specs import service_view
+from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.lookup.autoscale_policy import policy_of
 from swarmpy.plan.volumes.mounts import (
     NamedVolume,
@@ -79,10 +79,10 @@ def stays_at_one(service: Service) -> bool:
     return has_one_replica(service) and (policy is None or policy.max == 1)
 
 
-def spreads_on_purpose(service: Service) -> bool:
+def spreads_on_purpose(spec: ServiceSpec) -> bool:
     """Return whether the spec asks for its replicas to run on different nodes."""
-    placement = service.view.task_template.placement
-    takes_host_port = any(port.publish_mode == "host" and port.published_port for port in service.view.ports)
+    placement = spec.task_template.placement
+    takes_host_port = any(port.publish_mode == "host" and port.published_port for port in spec.ports)
     return bool(placement.max_replicas or placement.preferences or takes_host_port)
 
 

@@ -91,11 +91,11 @@ def sites(state: ClusterState, service: Service | None, task: Task) -> Sites | N
     home = max(own, key=lambda item: (item in allowed, item.updated_at), default=None)
     last = home.node_id if home else ""
     is_single = has_one_replica(service)
-    if home in allowed and (is_single or spreads_on_purpose(service)):
+    if home in allowed and (is_single or spreads_on_purpose(service.view)):
         return Sites(paths, frozenset({last}), last)
     if is_single:
         found = _fullest(paths, filled, last) if home or not used else Sites(paths, frozenset(used))
-    elif home or (filled and not spreads_on_purpose(service)):
+    elif home or (filled and not spreads_on_purpose(service.view)):
         found = Sites(paths, frozenset(used.union(item.node_id for item in filled)), last)
     else:
         return None

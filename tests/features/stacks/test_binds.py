@@ -11,6 +11,7 @@ from swarmpy.features.stacks.plan import access
 from swarmpy.features.stacks.plan.deploy import Bind, Stack, StackError
 from swarmpy.model.bundles import Entry
 from swarmpy.model.commands import RemoveService
+from swarmpy.model.labels import compose
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import StackGrants
 from swarmpy.model.status_text import MISSING_SOURCE
@@ -114,6 +115,34 @@ def test_volume_that_is_bound_to_a_folder_runs_where_that_has_data(replicas):
     stage.sources["w1"] = {PATH: OLD_DATA}
     assert [step.restarts for step in stage.deploy(app)] == [0]
     assert stage.nodes_of("app") == ["w2"] * replicas
+
+
+def replicas(count, affinity="auto", **fields):
+    labels = {compose.LABEL: "true", "io.swarmpy.volume-affinity": affinity}
+    return service("app", count, mounts=[bind()], labels=labels, **fields)
+
+
+@pytest.mark.parametrize("first", [1, 3])
+@pytest.mark.parametrize("source", [EMPTY, DATA])
+def test_replicas_of_a_compose_file_write_to_one_folder(source, first):
+    stage = cluster(m1=source, w1=source, w2=source)
+    stage.deploy(replicas(first), WEB)
+    [home] = {*stage.nodes_of("app"), *stage.nodes_of("web")}
+    stage.sources[home] = {PATH: OLD_DATA}
+    assert {step.restarts for step in stage.deploy(replicas(4), WEB)} == {0}
+    assert stage.nodes_of("app") == [home] * 4
+    stage.set_node(home, state=NodeState.DOWN)
+    stage.deploy(replicas(4), WEB)
+    assert stage.nodes_of("app") == []
+
+
+def test_replicas_keep_the_separate_folders_that_they_have_or_ask_for():
+    stage = cluster(m1=DATA, w1=OLD_DATA, w2=DATA)
+    with pytest.raises(StackError, match="different content"):
+        stage.deploy(replicas(3))
+    for affinity in ("preferred", "auto"):
+        assert [step.restarts for step in stage.deploy(replicas(3, affinity))] == [0]
+        assert stage.nodes_of("app") == ["m1", "w1", "w2"]
 
 
 def test_empty_directory_does_not_stand_in_for_one_of_the_project():

@@ -51,7 +51,7 @@ def _folders_of_replicas(state: ClusterState, service: Service) -> set[str]:
     if service.view.is_global or stays_at_one(service):
         return set()
     strength = affinity_of(state, service)
-    if strength != SHARED and (strength != AUTO or spreads_on_purpose(service)):
+    if strength != SHARED and (strength != AUTO or spreads_on_purpose(service.view)):
         return set()
     mounts = (one for one in service.view.task_template.container.mounts if one.source and one.may_store_data)
     return {one.source for one in mounts if one.type != "bind" or storage.is_data_directory(one.target)}
@@ -82,7 +82,7 @@ def _separate_volumes(state: ClusterState, service: Service) -> set[str]:
     is_default = strength == AUTO or (strength == PREFERRED and spec.routes and LABEL not in spec.labels)
     if not is_default or spec.mode.api_name != "replicated" or stays_at_one(service):
         return set()
-    if spreads_on_purpose(service) and not spec.routes:
+    if spreads_on_purpose(service.view) and not spec.routes:
         return set()
     mounted = inference.common_volumes(state, service).values()
     local = [one for one in mounted if stays_local(state, one)]

@@ -1,8 +1,8 @@
 """The nodes on which a service finds its bind sources, as a constraint on `node.id`.
 
-A writable source may be a database. A service with one replica is therefore pinned to the node that has the
-data, and the deployment is refused if it is unclear which node that is. A source that no node has is
-created or awaited, unless that would take a running service down or part one from its data.
+A writable source may be a database. A service is therefore pinned to the node that has the data, unless its
+replicas have separate copies. The deployment is refused if it is unclear which node that is. A source that no
+node has is created or awaited, unless that would take a running service down or part one from its data.
 """
 
 import hashlib
@@ -14,8 +14,9 @@ from typing import NoReturn
 from swarmpy.features.stacks.plan.deploy.model import Bind, OptionalKeys, StackError, Survey
 from swarmpy.model import storage
 from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.labels.compose import is_from_compose
+from swarmpy.model.labels.volumes import AUTO, NONE, SHARED
 from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
-from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ContainerSpec, Mount, ServiceSpec
@@ -97,7 +98,7 @@ class ServiceBinds:
         self._homes = homes
         self._own = spec.task_template.placement.constraints
         self._per_node = spec.mode.api_name.startswith("global")
-        self._single = not self._per_node and (spec.mode.job_counts[0] if spec.is_job else spec.replicas) <= 1
+        self._affinity = spec.labels.get(AFFINITY_LABEL, affinity.affinity_of(state, None))
         self._warnings: list[str] = []
         self._awaited: set[str] = set()
         """The sources without which the service is deployed. Its tasks are rejected until a node has them."""
@@ -116,6 +117,17 @@ class ServiceBinds:
             started, key=lambda task: (task.status.state == TaskState.RUNNING, task.created_at)
         )
         """The tasks that had a container. The last one is running, or else the newest."""
+        self._single = not self._per_node and self._has_one_copy()
+
+    def _has_one_copy(self) -> bool:
+        """Return whether all tasks must see the same folders. Replicas keep the separate ones they have."""
+        spec = self.spec
+        if (spec.mode.job_counts[0] if spec.is_job else spec.replicas) <= 1:
+            return True
+        paths = {mount.source for mount in self.mounts if self._holds_data(mount)}
+        nodes = {task.slot: task.node_id for task in self._tasks if paths & _sources(task.view.container)}
+        shares = self._affinity in (AUTO, SHARED) and not affinity.spreads_on_purpose(spec)
+        return shares and is_from_compose(spec.labels) and len(set(nodes.values())) <= 1
 
     def precedence(self) -> tuple[bool, bool, int, str]:
         """Return a sort key by which the service with the least choice decides where a shared path is."""
@@ -361,7 +373,7 @@ class ServiceBinds:
     def _check_volumes(self, allowed: set[str]) -> None:
         """Refuse to move a running task away from a local volume that the service still mounts."""
         names = {mount.source for mount in self.spec.task_template.container.mounts}
-        if self._per_node or not self._follows_data():
+        if self._per_node or self._affinity == NONE:
             return
         for task in self._tasks:
             if task.status.state != TaskState.RUNNING or task.node_id not in self.nodes - allowed:
@@ -405,12 +417,8 @@ class ServiceBinds:
         is_node_file = storage.is_beside_system(mount.source) and scratch.applies_to(
             self._state, self.spec.name, self.spec.task_template.container, mount
         )
-        stays = self._follows_data() and not self._per_node and not is_node_file
+        stays = self._affinity != NONE and not self._per_node and not is_node_file
         return stays and may_hold_data(mount, self._bind(mount)) and not special and not self._sharing(mount)
-
-    def _follows_data(self) -> bool:
-        default = affinity.affinity_of(self._state, None)
-        return self.spec.labels.get(AFFINITY_LABEL, default) != NONE
 
     def _mounted_before(self, mount: Mount) -> bool:
         return self.old is not None and mount.source in _sources(self.old.view.task_template.container)
