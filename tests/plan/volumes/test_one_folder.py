@@ -173,6 +173,17 @@ def test_a_databases_second_replica_is_refused_until_its_owner_allows_it(cluster
     assert (len(cluster.where("worker")), len(cluster.state.volumes)) == (2, 1)
 
 
+def test_a_databases_second_replica_is_refused_on_any_bound_folder_that_it_writes(cluster):
+    def bind(source, **fields):
+        return {"Type": "bind", "Source": source, "Target": source, **fields}
+
+    cluster.deploy(
+        worker(2, image="redis", mounts=[bind("/srv/redis.conf"), bind("/srv/tls", ReadOnly=True)])
+    )
+    with pytest.raises(FailedPrecondition, match="each other's files in /srv/queues"):
+        cluster.deploy(worker(2, image="redis", mounts=[bind("/srv/queues")]))
+
+
 def test_databases_with_their_own_copies_are_not_refused(cluster):
     cluster.deploy(harness.worker(2, image="redis"))
     shards = worker(2, name="shards", image="redis", mounts=[mount("shard-{{.Task.Slot}}")])

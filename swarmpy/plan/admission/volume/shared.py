@@ -54,7 +54,8 @@ def _folders_of_replicas(state: ClusterState, service: Service) -> set[str]:
     if strength != SHARED and (strength != AUTO or spreads_on_purpose(service.view)):
         return set()
     mounts = (one for one in service.view.task_template.container.mounts if one.source and one.may_store_data)
-    return {one.source for one in mounts if one.type != "bind" or storage.is_data_directory(one.target)}
+    data = (one for one in mounts if one.type != "bind" or one.may_be_data)
+    return {one.source for one in data if one.type != "bind" or storage.may_be_folder(one.target)}
 
 
 def sharing_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
