@@ -18,7 +18,7 @@ from swarmpy.plan.volumes import kept, scratch
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
-_CACHES = ("Redis", "Valkey", "Memcached")
+_CACHES = ("Redis", "Valkey")
 _PERSISTENCE = re.compile(
     r"""(appendonly|_AOF_ENABLED)[\s="']+yes|--save[\s="']+[1-9]|\.conf\b""", re.IGNORECASE
 )
@@ -45,6 +45,8 @@ def _cache_volumes(state: ClusterState, service: Service) -> set[str]:
     if databases.of_image(repository_of(container.image)) not in _CACHES or _PERSISTENCE.search(words):
         return set()
     paths = {one.kept_for.path for one in kept.kept_by_service(state).get(service.name, ()) if one.kept_for}
+    if not kept.runs_one_task(service):  # then none is on record
+        paths.add("/data")
     return paths - {posixpath.normpath(mount.target) for mount in container.mounts}
 
 

@@ -12,7 +12,7 @@ from swarmpy.plan.cluster import upgrade
 from swarmpy.plan.lookup.choices import values
 from swarmpy.state.changes import Batch, Put
 from tests.plan.harness import make_node, spec
-from tests.plan.volumes.harness import SharingHarness, stateful
+from tests.plan.volumes.harness import START_FIRST, SharingHarness, stateful
 from tests.plan.volumes.image_volumes import report
 
 
@@ -30,8 +30,10 @@ def mounting(source, target, image="app:1"):
     return stateful(image=image, mounts=[{"Type": kind, "Source": source, "Target": target}])
 
 
-def redis(*arguments):
-    return spec("db", template={"ContainerSpec": {"Image": "redis:7", "Args": arguments}})
+def redis(*arguments, replicas=1, **options):
+    return spec(
+        "db", replicas, template={"ContainerSpec": {"Image": "redis:7", "Args": arguments}}, **options
+    )
 
 
 @pytest.mark.parametrize(
@@ -39,6 +41,8 @@ def redis(*arguments):
     [
         (redis(), True, ("/data",)),
         (redis(), False, ()),
+        (redis(**START_FIRST), False, ("/data",)),
+        (redis(replicas=2), False, ("/data",)),
         (redis("--appendonly", "yes"), True, ()),
         (spec("db"), True, ()),
         (mounting("queue", "/data", "redis:7"), False, ()),
