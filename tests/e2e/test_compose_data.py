@@ -5,7 +5,8 @@ import pytest
 from tests.e2e.cluster import wait_until
 from tests.e2e.deployer import Deployer, is_on
 from tests.e2e.private_labs import new_lab
-from tests.e2e.stacks import BUSYBOX
+from tests.e2e.route_requests import get, wait_served
+from tests.e2e.stacks import BUSYBOX, nodes_of
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(900)]
 
@@ -29,6 +30,8 @@ def user(lab, tmp_path, request):
         tmp_path,
         request.node.name.split("_")[1],
         "bind=/srv/site/logs",
+        "bind=/srv/uploads",
+        "host=private.test",
         "volume-driver=local",
         "port=8080",
     )
@@ -78,6 +81,47 @@ def test_static_files_follow_the_build(user):
     assert user.task_ids("web") == good
     release(4, deploy=shared)
     assert set(served()) >= {"app1.js:1", "app4.js:4", "logo:mine", "page:4", "upload:mine"}
+
+
+def test_seeded_files_stay_when_the_build_leaves_them_out(user):
+    (user.folder / "media").mkdir()
+    (user.folder / "media/old").write_text("old")
+    build(user, "COPY . /app")
+    stack = {"web": idle(build=".", volumes=["media:/app/media"])}, {"media": None}
+    user.deploy(*stack)
+    before = user.task_ids("web")
+    user.shell("web", "echo new >/app/media/new")
+    (user.folder / ".dockerignore").write_text("media")
+    user.deploy(*stack)
+    assert user.task_ids("web") != before
+    assert user.shell("web", "ls /app/media").split() == ["new", "old"]
+
+
+def test_bound_folder_is_one_for_all_replicas_also_on_the_manager(user):
+    for node in ("m1", "w1"):
+        user.cluster.exec_on(node, "mkdir", "/srv/uploads")
+    for count in (2, 3):
+        user.deploy({"web": idle(volumes=["/srv/uploads:/uploads"], scale=count)})
+        user.shell("web.1", f"echo {count} >/uploads/file")
+        assert nodes_of(user.cluster, "bound_web") == {"m1"}
+        assert user.shell(f"web.{count}", "cat /uploads/file") == str(count)
+
+
+def test_private_file_in_a_sent_folder_is_hidden(user):
+    (site := user.folder / "site").mkdir()
+    (site / "index.html").write_text("hi\n")
+    (site / "live").write_text("PASSWORD=secret\n")
+    web = idle(command="httpd -f -p 8000 -h /www", env_file="site/live", volumes=["./site:/www:ro"])
+    said = user.deploy({"web": web | {"x-routes": ["private.test,port=8000,tls=off"]}})
+    assert "'swarmpy set private_web public-file=live'" in said
+
+    def status():
+        return get(user.cluster, "m1", "/live", host="private.test")[-3:]
+
+    wait_served(user.cluster, "m1", host="private.test")
+    assert status() == "404"
+    user.run("set", "private_web", "public-file=live")
+    wait_until(lambda: status() == "200", 30, "the choice allows it")
 
 
 def test_key_and_data_in_an_image_volume_stay(user):

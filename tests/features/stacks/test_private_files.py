@@ -87,6 +87,25 @@ async def test_the_advised_choice_allows_only_the_files_that_it_names(rig, deplo
     assert "private files" not in (await deploy("--build", text=WEB))[1]
 
 
+@pytest.mark.parametrize(
+    ("mount", "hidden"),
+    [
+        (".:/www:ro", ".env,live"),
+        ("./site:/www:ro", "live"),
+        ("./site/live:/live:ro", None),
+        ("/:/host:ro", None),
+    ],
+)
+async def test_the_files_in_a_mounted_folder_are_hidden_too(rig, deploy, tmp_path, mount, hidden):
+    (tmp_path / "site").mkdir()
+    for name in (".env", "site/live"):
+        (tmp_path / name).write_text("A=1")
+    text = f"services: {{web: {{image: app, env_file: site/live, volumes: ['{mount}']}}}}"
+    code, output = await deploy(text=text)
+    assert (code, rig.control.current.service_named("shop_web").view.labels.get(LABEL)) == (0, hidden)
+    assert ("'swarmpy set shop_web public-file=live'" in output) == bool(hidden)
+
+
 def test_a_deployment_without_a_build_keeps_the_names():
     specs = [{"Name": "web"}, {"Name": "db"}]
     copy = private_files.Copy("web", None, ["a/prod.env", ".git"], [])

@@ -222,10 +222,10 @@ def _submit(
     auth = _registry_auth(stack.services) if parsed.get_bool("with-registry-auth") else {}
     if errors := list(external.unprotected_networks(lambda: client.get("/networks"), project, name)):
         raise CommandError("\n".join([*map(str, errors), "Nothing was changed."]))
-    copies = list(private_files.find(project, name))
-    if copies and parsed.get_bool("build"):
+    copies = list(private_files.find(project, name, stack.services))
+    if due := [one for one in copies if (parsed.get_bool("build") if one.build else one.unnamed)]:
         choices = client.get("/swarmpy/v1/choices")["choices"]
-        for warning in private_files.review(copies, choices, () if parsed.get_bool("plan") else exposed):
+        for warning in private_files.review(due, choices, () if parsed.get_bool("plan") else exposed):
             log.add(warning)
     built = _build(client, project, name, parsed)
     existing = list_stack_objects(client, name, "/services")

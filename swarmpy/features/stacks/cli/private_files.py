@@ -1,9 +1,9 @@
-"""Finds the private files that a build would copy into its image along with the project."""
+"""Finds the private files that a service would get along with the project: by its build, or in a folder."""
 
 import os
 import re
 import shlex
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path, PurePosixPath
@@ -23,6 +23,8 @@ from swarmpy.features.images.plan import instructions
 from swarmpy.features.stacks.cli import git
 from swarmpy.model.choices import PUBLIC_FILE
 from swarmpy.model.labels.private_files import LABEL, MAX_NAMES, from_labels, name_of
+from swarmpy.model.project_mounts import below
+from swarmpy.model.storage import is_system_path
 from swarmpy.model.text import decode_text, first_few
 
 MAX_LISTED = 10
@@ -30,24 +32,32 @@ _PRIVATE = re.compile(r"\.git|.*\.env|\.env\.(?!example|sample|dist|template).*"
 
 
 class Copy(NamedTuple):
-    """The private files in one service's image, by their paths in the build's context."""
+    """The private files of one service, by their paths in the build's context or else in a folder."""
 
     service: str
-    build: Build
+    build: Build | None
     paths: list[str]
     unnamed: list[str]
-    """Those that neither the Dockerfile nor `.dockerignore` asks for."""
+    """Those that neither the Dockerfile nor `.dockerignore` asks for. In a folder, all but `.env`."""
 
 
-def find(project: compose.Project, stack: str) -> Iterator[Copy]:
+def find(project: compose.Project, stack: str, services: Sequence[Spec] = ()) -> Iterator[Copy]:
     """Yield the copies of `.git`, and of the uncommitted files with variables or secrets."""
     read = [*project.dotenv_paths, *(file.path for file in project.env_files)]
     read += (secret["file"] for secret in project.model.get("secrets", {}).values() if "file" in secret)
+    files = set(filter(os.path.isfile, map(os.path.realpath, read)))
+    for spec in services:
+        mounts = spec["TaskTemplate"]["ContainerSpec"].get("Mounts", ())
+        sources = (os.path.realpath(one["Source"]) for one in mounts if one["Type"] == "bind")
+        for folder in (source for source in sources if not is_system_path(source)):
+            inside = {below(path, folder) for path in files} - {""}
+            if inside and (paths := sorted(inside - git.tracked_files(folder))):
+                yield Copy(spec["Name"], None, paths, [path for path in paths if name_of(path) != ".env"])
     scope = Scope(project.model, stack)
     with suppress(compose.ComposeError):  # the build reports this error, and those below
         for build in (one for one in builds(project.model, stack) if not one.is_remote):
             with suppress(OSError, ValueError):
-                paths, unnamed = _copied(build, set(map(os.path.realpath, read)))
+                paths, unnamed = _copied(build, files)
                 images = set(map(with_default_tag, (build.image, *build.tags)))
                 for key, service in project.model["services"].items():
                     if paths and with_default_tag(image_name(key, service, stack)) in images:
@@ -63,11 +73,18 @@ def review(copies: list[Copy], choices: list[dict[str, str]], exposed: Collectio
     errors = []
     for service, build, everything, unnamed in copies:
         if len(set(map(name_of, everything))) > MAX_NAMES:
-            errors.append(f"{build.where}: over {MAX_NAMES} private files are copied: ignore their folders")
+            errors.append(f"service {service} gets over {MAX_NAMES} private files: leave out their folders")
         if not (paths := [path for path in unnamed if (service, name_of(path)) not in public]):
             continue
         allow = shlex.join(f"{PUBLIC_FILE.name}={name}" for name in dict.fromkeys(map(name_of, paths)))
         listed = first_few(paths, MAX_LISTED)
+        if build is None:
+            warnings.append(
+                f"service {service} mounts a folder with private files ({listed}). Its routes answer 404 for "
+                "those names, but a published port does not. Move them out of it, or let visitors get them "
+                f"with 'swarmpy set {service} {allow}'"
+            )
+            continue
         copied = f"{build.where}: the build of service {service} copies private files ({listed})"
         advice = f"Add a line for each to {_ignore_file(build)}, or run 'swarmpy set {service} {allow}'"
         if service in exposed:
