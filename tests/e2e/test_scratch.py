@@ -77,3 +77,24 @@ def test_a_redis_waits_for_its_queues_until_they_are_called_scratch(tmp_path):
         assert "swarmpy set --rm shop_redis scratch=/data" in user.run("stack", "settings", "shop")
         assert "Removing setting: /data is scratch" in user.run("stack", "rm", "shop")
         assert "scratch" not in user.run("set")
+
+
+def test_a_first_write_while_the_daemon_is_away_is_kept(tmp_path):
+    with new_lab("unreported", workers=2) as cluster:
+        user = Deployer(cluster, tmp_path, "shop")
+        user.deploy({"app": idle(push(cluster, tmp_path, "app:1", "VOLUME /data"), "node.role==worker")})
+        assert "no mount at /dat, only at /data" in user.run("set", "shop_app", "scratch=/dat")
+        [task] = cluster.tasks("shop_app")
+        home = task["Node"]
+        [container] = cluster.container_ids("shop_app", home)
+        cluster.kill(home, "daemon")
+        cluster.engine("exec", container, "sh", "-c", "echo row >/data/file", node=home)
+        wait_until(
+            lambda: "daemon does not answer" in user.run("service", "ps", "--no-trunc", "shop_app"),
+            60,
+            "it waits",
+        )
+        cluster.start(home, "daemon")
+        wait_until(lambda: cluster.nodes()[home]["Status"] == "Ready", 60, "the node is back")
+        assert is_on(cluster, "shop_app", home)
+        assert user.shell("app", "cat /data/file") == "row"

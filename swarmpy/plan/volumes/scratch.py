@@ -14,6 +14,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
 from swarmpy.model.specs import ContainerSpec, Mount
 from swarmpy.plan.lookup.choices import is_chosen, values
+from swarmpy.plan.nodes.status import lacks_only_daemon
 from swarmpy.plan.volumes.affinity import sharers
 from swarmpy.plan.volumes.mounts import (
     ANONYMOUS_LABEL,
@@ -105,8 +106,8 @@ def is_scratch_path(state: ClusterState, service: str, path: str) -> bool:
 def is_scratch_volume(state: ClusterState, task: Task, path: str) -> bool:
     """Return whether the task can start without its image's `VOLUME` at `path`: it is scratch, or unwritten.
 
-    The node's last report tells the latter. A known database may save long after it has taken the data, and
-    while its daemon is away. So there the report counts only if another mount is for the data.
+    The node's last report tells the latter, unless the task runs on without its daemon. A known database may
+    save long after it has taken the data, so there the report counts only if another mount is for the data.
     """
     if is_scratch_path(state, task.service_name, path):
         return True
@@ -121,7 +122,7 @@ def is_scratch_volume(state: ClusterState, task: Task, path: str) -> bool:
         earlier = (item for item in state.tasks_of(task.service_id) if item.slot_key == task.slot_key)
         started = (item for item in earlier if item.node_id and item.status.state >= TaskState.STARTING)
         last = max(started, key=attrgetter("created_at", "id"), default=task)
-    return path in last.status.empty_volumes
+    return path in last.status.empty_volumes and not lacks_only_daemon(state.nodes.get(last.node_id))
 
 
 def _may_be_data(mount: Mount) -> bool:
@@ -142,10 +143,20 @@ def is_dispensable(state: ClusterState, task: Task, volume: NamedVolume) -> bool
 
 
 def obstacles(state: ClusterState, name: str, paths: Collection[str]) -> Iterator[str]:
-    """Say why a service would wait for its mounts at these paths although they are called scratch."""
+    """Say why a service would wait for its mounts although these paths are called scratch."""
     if (service := state.service_named(name)) is None:
         return
     template = service.view.task_template
+    tasks = state.tasks_of(service.id)
+    specs = (service.requested.view.task_template, template, *(task.view for task in tasks))
+    known = {posixpath.normpath(one.target) for spec in specs for one in spec.container.mounts}
+    known.update(path for task in tasks for path in task.status.image_volumes)
+    others = f", only at {', '.join(sorted(known))}" if known else ""
+    for path in sorted(set(paths) - known):
+        yield (
+            f"service {name} has no mount at {path}{others}, so this covers only files in its containers: if "
+            f"the path is wrong, run '{SCRATCH.command(name, path, remove=True)}'"
+        )
     for mount in (one for one in template.container.mounts if posixpath.normpath(one.target) in paths):
         if is_shared(state, mount.source) or state.replicated_named(mount.source):
             yield f"volume {mount.source} stays data while it is replicated, or another service mounts it"

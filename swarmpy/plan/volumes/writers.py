@@ -9,8 +9,8 @@ from swarmpy.model.objects import Node, Service, Task, VolumeUser
 from swarmpy.plan import levels
 from swarmpy.plan.lookup import choices
 from swarmpy.plan.nodes.status import is_reachable, is_unresponsive, lacks_only_daemon
-from swarmpy.plan.volumes import data, kept, waits
-from swarmpy.plan.volumes.affinity import has_one_replica, is_automatic
+from swarmpy.plan.volumes import data, waits
+from swarmpy.plan.volumes.affinity import has_one_replica, is_automatic, stays_at_one
 from swarmpy.plan.volumes.mounts import node_name, user_of
 from swarmpy.plan.volumes.saved import short_time
 from swarmpy.plan.volumes.waits import Wait
@@ -30,7 +30,7 @@ def for_left_running(state: ClusterState, service: Service, old: Task) -> Wait |
         return None
     node = state.nodes[old.node_id]
     mounts = data.classify(state, old)
-    own = [item for item in mounts if item.holds_data and _would_be_kept(service, item)]
+    own = [item for item in mounts if item.holds_data and _would_be_kept(service, old, item)]
     if levels.is_too_old(state, node.description):
         names = [item.source or item.target for item in own]
         if not mounts and data.is_database(old) and has_one_replica(service):
@@ -44,10 +44,10 @@ def for_left_running(state: ClusterState, service: Service, old: Task) -> Wait |
     return None
 
 
-def _would_be_kept(service: Service, item: data.Storage) -> bool:
-    """Return whether the data is the slot's own. With several tasks at a time, an image's volume is not."""
+def _would_be_kept(service: Service, task: Task, item: data.Storage) -> bool:
+    """Return whether the data is the slot's own. No replica among several waits for an image's volume."""
     if item.kind == "image":
-        return kept.runs_one_task(service)
+        return stays_at_one(service) and not task.is_canary
     return item.kind != "remote" or item.is_only_writer
 
 

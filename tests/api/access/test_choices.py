@@ -25,10 +25,8 @@ async def choose(rig, name, *chosen, remove=False):
 async def test_a_deployer_sets_lists_and_ends_a_choice_without_a_release(team: Team) -> None:
     accepted(await deploy(team.ci, Services=[service("shop_web")]))
     before = team.state
-    assert await team.run("swarmpy", team.ci, "set", "shop_web", "scratch=/a/", "scratch=//b") == (
-        0,
-        "shop_web\n",
-    )
+    code, said = await team.run("swarmpy", team.ci, "set", "shop_web", "scratch=/a/", "scratch=//b")
+    assert (code, said.splitlines()[0], said.count("has no mount at")) == (0, "shop_web", 2)
     assert values(team.state, SCRATCH, "shop_web") == ("/a", "/b")
     assert (team.state.services, team.state.releases) == (before.services, before.releases)
     removal = "swarmpy set --rm shop_web scratch=/a"
@@ -89,7 +87,8 @@ async def test_a_choice_lasts_as_long_as_its_stack(team: Team) -> None:
 
 async def test_the_choice_of_a_service_outside_a_stack_ends_with_it(team: Team) -> None:
     accepted(await team.admin.call("POST", "/services/create", {"Name": "db", **container(Image="app:1")}))
-    assert accepted(await choose(team.admin, "db", "scratch=/a"))["warnings"] == []
+    (warning,) = accepted(await choose(team.admin, "db", "scratch=/a"))["warnings"]
+    assert "db has no mount at /a" in warning
     accepted(await team.admin.call("DELETE", "/services/db"))
     assert not team.state.choices.rows
 

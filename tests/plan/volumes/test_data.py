@@ -100,8 +100,8 @@ WITH_DATA = {
     "bind with a constraint": {"text": stateful(mounts=[bind()], template=on("w2"))},
     "bind and volume": {"text": stateful(mounts=[bind(), mount()])},
 }
+EMPTY = {"empty": {"text": spec("db"), "path": "/data", "empty": True}}
 FAILING_OVER = {
-    "empty": {"text": spec("db"), "path": "/data", "empty": True},
     "anonymous cache": {"text": stateful(mounts=[mount("") | {"Target": "/var/cache/app"}])},
     "logs": {"text": spec("db", image="mysql"), "path": "/var/log/mysql"},
     "temporary": {"text": spec("db"), "path": "/tmp"},
@@ -184,6 +184,19 @@ def test_no_task_waits_for_scratch_files(kind, answers):
     count = len(h.where())
     lose(h, home, answers=answers)
     assert (len(h.where()), home in h.where()) == (count, False)
+
+
+@pytest.mark.parametrize("options", [{}, START_FIRST])
+def test_an_empty_volume_is_waited_for_only_while_its_task_may_write_unreported(options):
+    h, home = started(spec("db", **options), path="/data", empty=True)
+    [task] = h.slots()
+    lose(h, home, answers=True)
+    assert h.where() == []
+    h.connect(home)
+    h.settle()
+    assert [one.id for one in h.slots()] == [task.id]
+    lose(h, home)
+    assert h.where() not in ([], [home])
 
 
 def test_an_empty_volume_counts_once_it_is_written_to():
@@ -410,7 +423,7 @@ def test_a_task_goes_on_when_its_node_first_reports_a_boot_id():
 
 @pytest.mark.parametrize("kind", ["empty", "temporary", "replicas", "none", "read-only", "several writers"])
 def test_other_tasks_leave_a_node_that_is_too_old(kind):
-    h, home = started(**FAILING_OVER[kind], h=of_an_old_release())
+    h, home = started(**(FAILING_OVER | EMPTY)[kind], h=of_an_old_release())
     count = len(h.where())
     h.set_node(home, about={"swarmpy_version": "0.6.0", "feature_level": 5})
     lose(h, home)

@@ -101,9 +101,12 @@ def test_a_drain_still_takes_an_images_volume_along():
     assert [cluster.finish_move()] == cluster.where()
 
 
-def test_another_path_changes_nothing():
-    cluster = started("named")
-    choose(cluster, "/dat")
+@pytest.mark.parametrize("kind", MOUNTS)
+def test_another_path_is_warned_of_and_changes_nothing(kind):
+    cluster = started(kind)
+    [warning] = choose(cluster, "/dat")
+    assert "no mount at /dat, only at /data" in warning
+    assert "'swarmpy set --rm db scratch=/dat'" in warning
     set_state(cluster, cluster.where()[0], NodeState.DOWN)
     assert cluster.where() == []
 
