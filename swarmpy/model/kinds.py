@@ -281,7 +281,7 @@ RELEASE: Kind[Release] = Kind(
         "running": lambda item: ("",) if item.state == "running" else (),
         "judged": lambda item: ("",) if item.awaits_verdict else (),
     },
-    redacted=("steps", "settings"),
+    redacted=("steps", "settings", "earlier_values"),
 )
 RELEASE_SPEC: Kind[ReleaseSpec] = Kind(
     "release-spec",
@@ -301,7 +301,9 @@ PLACEMENT: Kind[SnapshotPlacement] = Kind(
     "snapshot-placement", SnapshotPlacement, lambda item: item.id, plural="snapshot_placements"
 )
 ACTION: Kind[Action] = Kind("action", Action, lambda item: item.id)
-FOLLOW: Kind[Follow] = Kind("follow", Follow, lambda item: item.id, redacted=("repository", "settings"))
+FOLLOW: Kind[Follow] = Kind(
+    "follow", Follow, lambda item: item.id, redacted=("repository", "settings", "undeployed")
+)
 BUILD: Kind[Build] = Kind(
     "build",
     Build,

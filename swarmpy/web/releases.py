@@ -82,6 +82,7 @@ async def preview_rollback(upstream: Upstream, stack: str, number: str) -> Json:
     objects = [_service(step, old, new) for step in (*plan["steps"], *plan["leftovers"])]
     return {
         "current": current,
+        "variables": plan.get("variables", []),
         "objects": [one for one in objects if one["action"] != "keep" or one["notes"]],
     }
 

@@ -40,11 +40,12 @@ class Git(Feature):
         """Return the commands of followed stacks, their problems, and their lines in `explain`."""
         return Rules(
             commands=admission.COMMANDS,
-            recorders=(manual.with_warning,),
+            recorders=(manual.with_warning, variables.with_record),
             risks=(shared_paths.shared_path_risks,),
             problems=(
                 status.follow_problems,
                 variables.conflict_problems,
+                variables.failure_problems,
             ),
             notes=(status.follow_notes,),
         )

@@ -32,6 +32,8 @@ from swarmpy.model.objects.git import (
     Follow,
     FollowSettings,
     GitRepository,
+    StoredValue,
+    Undeployed,
 )
 from swarmpy.model.objects.images import Blob, Image, Variant
 from swarmpy.model.objects.networks import Attachment, Network, StandaloneContainer, Subnet, Vip
@@ -260,11 +262,13 @@ __all__ = [
     "StandaloneContainer",
     "StandbyImage",
     "StoredFile",
+    "StoredValue",
     "Subnet",
     "Task",
     "TaskHealth",
     "TaskStatus",
     "TrafficCheck",
+    "Undeployed",
     "UpdateStatus",
     "User",
     "UserRole",

@@ -83,6 +83,38 @@ class FollowSettings(StrictStruct, frozen=True, kw_only=True):
         return sorted((path, name, value) for path, file in files.items() for name, value in file.items())
 
 
+class StoredValue(StrictStruct, frozen=True, kw_only=True):
+    """A stored variable at some time, or without a `name` a stored file. An env file's own value is empty."""
+
+    path: str = ""
+    name: str = ""
+    value: bytes | None = None
+    """None if it was not stored."""
+    is_confirmed: bool = False
+
+    def __repr__(self) -> str:
+        return f"StoredValue({self.label!r})"
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """Its path and name."""
+        return self.path, self.name
+
+    @property
+    def label(self) -> str:
+        """How messages name it."""
+        return " in ".join(filter(None, (self.name, self.path)))
+
+
+class Undeployed(StrictStruct, frozen=True, kw_only=True):
+    """A change of a stored variable that the stack does not run with."""
+
+    running: StoredValue
+    author: str = ""
+    has_failed: bool = False
+    """Whether a deployment has tried the stored value."""
+
+
 class Follow(Object, frozen=True, kw_only=True, tag="follow"):
     """A stack that follows a branch. `id` is the stack's name, and times are cluster time in ns.
 
@@ -123,6 +155,7 @@ class Follow(Object, frozen=True, kw_only=True, tag="follow"):
     tag: str = ""
     """If it follows tags, the highest that a poll has found, even if that has been deleted since."""
     tag_commit: str = ""
+    undeployed: tuple[Undeployed, ...] = ()
 
 
 BuildState = Literal["building", "deploying", "succeeded", "failed", "superseded"]

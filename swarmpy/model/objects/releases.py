@@ -4,6 +4,7 @@ from typing import Literal
 
 from swarmpy.model.codec import StrictStruct
 from swarmpy.model.objects.base import Object
+from swarmpy.model.objects.git import StoredValue
 from swarmpy.model.objects.stack_settings import StackSettings
 from swarmpy.model.objects.volumes import ImageVolume, VolumeRestore
 
@@ -155,6 +156,8 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     """The folder of a deployment's first Compose file, if its client has said so."""
     site_failure: str = ""
     """How a site still failed when the release succeeded. A rollback then does not choose this release."""
+    earlier_values: tuple[StoredValue, ...] = ()
+    """The stored variables that it changed, as they were; see features/stacks/plan/releases/variables.py."""
 
     @property
     def awaits_data(self) -> bool:

@@ -70,6 +70,7 @@ class Releases(StackHarness):
             planned,
             source="rollback",
             restores=target.number,
+            commit=undo.commit,
             settings=undo.settings,
         )
         self.settle()

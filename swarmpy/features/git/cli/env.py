@@ -125,7 +125,7 @@ def _change(parsed: ParsedArgs, change: Json) -> int:
             warn(error.message)
             status = 1
     if status:
-        warn("The change stays stored, and the next deployment will use it")
+        warn(f"The change stays stored, and the next deployment will use it: see 'swarmpy status {stack}'")
     elif builds and not parsed.get_bool("detach"):
         _report_other_values(client, parsed, {*change.get("values", ()), *change.get("confirm", ())})
     return status

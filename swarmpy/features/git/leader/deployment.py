@@ -205,6 +205,7 @@ class Deployment:
         if not self._follow.parent:  # a preview's data is disposable
             steps = await with_layer_databases(self._leader.open_stream, self._leader.state, steps)
         steps = await with_snapshot(self._leader, self._leader.state, steps)
+        self._check_variables()
         await self._release(user, request, steps)
 
     async def _add_temporary(self, holds: AsyncExitStack) -> None:
@@ -396,6 +397,13 @@ class Deployment:
             self._leader.open_stream, self._leader.now(), self._leader.state, release
         )
         await self._report("deployed", release=release)
+
+    def _check_variables(self) -> None:
+        """Raise Unavailable if other variables are stored than were loaded, as after a rollback."""
+        follow = self._leader.state.follows.get(self._follow.id)
+        present = follow.settings if follow else None
+        if present and (present.variables, present.env) != (self._settings.variables, self._settings.env):
+            raise Unavailable("the stored variables have changed meanwhile, so it starts over")
 
     async def _prepare(self, user: User, step: stacks.Step, removed: tuple[str, ...]) -> None:
         command = step.command

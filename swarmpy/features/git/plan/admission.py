@@ -1,7 +1,7 @@
 """Admission of the commands of followed stacks. A poll's result decides which builds and previews exist."""
 
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
@@ -16,7 +16,7 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SERVICE, USER
-from swarmpy.model.objects import Build, BuildState, Follow, FollowSettings, Release, User
+from swarmpy.model.objects import Build, BuildState, Follow, FollowSettings, Release, Undeployed, User
 from swarmpy.plan.admission import choices
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
 from swarmpy.plan.diagnostics import release_outcome
@@ -378,8 +378,12 @@ def _update_build(
         _expire(ledger, follow)
     elif command.outcome == "failed":
         ledger.apply([_ended(now, build, "failed", command.reason)])
+        if build.head:
+            _set_undeployed(ledger, follow, (replace(one, has_failed=True) for one in follow.undeployed))
     elif command.release is not None:
-        execution.start(ledger, replace(command.release, stack=follow.id, user_id=follow.user_id), admit)
+        release = variables.with_changes(state, follow, build, command.release)
+        _set_undeployed(ledger, follow, ())
+        execution.start(ledger, replace(release, stack=follow.id, user_id=follow.user_id), admit)
         started = ledger.state.releases[command.release.id]
         previous = history.latest(state, follow.id)
         if not command.release.steps and previous is not None and previous.state == "succeeded":
@@ -388,7 +392,14 @@ def _update_build(
         ledger.apply([Put(replace(build, state="deploying", release_id=started.id, release=started.number))])
     elif command.outcome == "deployed":
         ledger.apply([_ended(now, build, "succeeded", "")])
+        if not build.run:
+            _set_undeployed(ledger, follow, ())
     return ledger.changes, c.Result(id=build.id)
+
+
+def _set_undeployed(ledger: Ledger, follow: Follow, changes: Iterable[Undeployed]) -> None:
+    if follow.undeployed:
+        ledger.apply([Put(replace(follow, undeployed=tuple(changes)), "variables deployed")])
 
 
 def settled(now: int, state: ClusterState) -> list[Change]:

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from swarmpy.features.git.plan import returns, waits
 from swarmpy.model.kinds import SERVICE
-from swarmpy.model.objects import Build, Follow, Service
+from swarmpy.model.objects import Build, Follow, Release, Service
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 from swarmpy.plan.releases import history
@@ -57,7 +57,12 @@ def is_held(state: ClusterState, build: Build) -> bool:
     return any(
         release.source == "rollback" and release.created_at > build.ended_at
         for release in history.releases_of(state, build.stack)
+        if not _only_reverts_variables(release)
     )
+
+
+def _only_reverts_variables(release: Release) -> bool:
+    return bool(release.restores) and not (release.applied or release.steps or release.data)
 
 
 def running_commit(state: ClusterState, follow: Follow) -> str:

@@ -9,13 +9,19 @@ from urllib.parse import quote
 from msgspec.structs import replace
 
 from swarmpy.features.git.plan import status
-from swarmpy.model.commands import ChangeVariables
+from swarmpy.features.stacks.plan.releases import variables as undo_log
+from swarmpy.model.audit import Caller
+from swarmpy.model.commands import AnyCommand, ChangeVariables, FollowStack
 from swarmpy.model.credentials import names_credential
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.kinds import SERVICE
-from swarmpy.model.objects import EnvSettings, Follow, FollowSettings
+from swarmpy.model.objects import Build, EnvSettings, Follow, FollowSettings, Release
+from swarmpy.plan.declaration import Admitted
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem
+from swarmpy.plan.releases import history
+from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
 _NAME = re.compile(r"[\w.\[\]-]{1,250}")
@@ -232,6 +238,57 @@ def replaced(state: ClusterState, stack: str, settings: FollowSettings, *, previ
     removed = tuple(name for name in env.removed if name not in values)
     env = replace(env, reads_dotenv=None, confirmed=tuple(sorted(confirmed)), removed=removed)
     return _store(settings, values, env, previews=previews)
+
+
+def with_record(
+    now: int, state: ClusterState, command: AnyCommand, admitted: Admitted, caller: Caller | None
+) -> Admitted:
+    """Record who has changed the variables of a stack that has run, and the values that it runs with."""
+    if not isinstance(command, ChangeVariables | FollowStack) or not gate_is_open(state):
+        return admitted
+    old = state.follows.get(command.stack)
+    if old is None or old.settings is None or history.latest(state, old.id) is None:
+        return admitted
+    changes, result = admitted
+    new = state.with_changes(changes, at=now).follows[old.id]
+    recorded = undo_log.changed(old, new, history.author_of(state, caller))
+    return admitted if recorded == new else ([*changes, Put(recorded, "variables changed")], result)
+
+
+def with_changes(state: ClusterState, follow: Follow, build: Build, release: Release) -> Release:
+    """Return a build's release with the variables that it changes. If the commit stays, it is their users'.
+
+    A variable that was added for a new commit is no change: after a rollback, the next commit needs it too.
+    """
+    changes = follow.undeployed if release.steps else ()
+    if build.commit != status.running_commit(state, follow):
+        changes = tuple(one for one in changes if one.running.value is not None or one.has_failed)
+    elif changes and not build.for_images:
+        authors = {name for one in changes for name in one.author.split(", ") if name}
+        release = replace(release, author=", ".join(sorted(authors)), message="")
+    return replace(release, earlier_values=tuple(one.running for one in changes))
+
+
+def failure_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield the stacks whose next deployment would use values with which one has failed."""
+    for follow in facts.state.follows.rows.values():
+        names = ", ".join(one.running.label for one in follow.undeployed if one.has_failed)
+        if not names or not follow.branch or (latest := history.latest(facts.state, follow.id)) is None:
+            continue
+        yield Problem(
+            kind="failed-variables",
+            subject=follow.id,
+            name=f"stack {follow.id}",
+            severity="warning",
+            label="Failed values are still stored",
+            detail=f"a deployment failed with the change of {names[: status.MAX_DETAIL // 2]}, and the "
+            "next one will use it again",
+            fix="store other values, or revert the change with "
+            f"'swarmpy stack rollback --to {latest.number} {follow.id}'",
+            link=f"stacks/{quote(follow.id, safe='')}",
+            stack=follow.id,
+            delay=10 * MINUTE,
+        )
 
 
 def conflict_problems(facts: Facts) -> Iterator[Problem]:

@@ -20,7 +20,7 @@ from swarmpy.features.stacks.api.handlers import error_response, steps_response
 from swarmpy.features.stacks.plan import reading
 from swarmpy.features.stacks.plan.deploy import Difference, StackError, Step
 from swarmpy.features.stacks.plan.deploy.diff import differences
-from swarmpy.features.stacks.plan.releases import progress, rollback, route_verdict
+from swarmpy.features.stacks.plan.releases import progress, rollback, route_verdict, variables
 from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.features.stacks.streams import read_logs
 from swarmpy.model.kinds import REGISTRY
@@ -173,6 +173,7 @@ class ReleasesApi:
             target = rollback.choose_target(state, current, params.to, run_jobs=params.run_jobs)
         applied: list[Step] = []
         number = None
+        returned = variables.returned_by(state, target)
         try:
             steps = rollback.plan(
                 state.at,
@@ -183,7 +184,7 @@ class ReleasesApi:
                 run_jobs=params.run_jobs,
                 user=restricted_user(),
             )
-            if dry_run or not any(step.command for step in steps):
+            if dry_run or not (returned or any(step.command for step in steps)):
                 skip_default_line()
             else:
                 await audit(request, stack=stack, release=target.number)
@@ -196,7 +197,8 @@ class ReleasesApi:
             return error_response(error, applied)
         undone = (item for item in history.releases_of(state, stack) if item.number > target.number)
         advice = next(filter(None, (data.way_back(state, item) for item in undone)), "")
-        return steps_response(steps, release=number, target=summary(state, target), advice=advice)
+        fields = {"advice": advice, "variables": returned if dry_run or number else []}
+        return steps_response(steps, release=number, target=summary(state, target), **fields)
 
 
 def latest(state: ClusterState, stack: str) -> Release:
@@ -230,6 +232,7 @@ def summary(state: ClusterState, release: Release) -> render.Json:
     return {name: getattr(release, name) for name in fields} | {
         "already_failing": list(earlier_failures.unrelated_services(release)),
         "restores": release.restores or None,
+        "changed_variables": [one.label for one in release.earlier_values],
         "volumes": sorted({one.name for one in release.data.volumes}) if release.data else [],
         "has_replaced_data": release.data is not None and release.data.phase == "done",
         "created_at": render.timestamp(release.created_at),

@@ -83,9 +83,9 @@ def _row(release: Release, *, full: bool) -> dict[str, str]:
         "rollback": f"rollback to {release['restores']}" + (" with data" if release.get("volumes") else ""),
         "existing": "the stack before its history began",
     }.get(release["source"], "" if release["message"] else changed and f"changed {changed}")
-    description = "; ".join(
-        filter(None, (action, release["message"], release["reason"], release.get("site_failure")))
-    )
+    variables = ", ".join(release.get("changed_variables", ()))
+    parts = (action, release["message"], variables and f"variables: {variables}", release["reason"])
+    description = "; ".join(filter(None, (*parts, release.get("site_failure"))))
     row = {
         "Number": str(release["number"]),
         "CreatedSince": time_ago(release["created_at"]),
@@ -157,6 +157,8 @@ def rollback(parsed: ParsedArgs) -> int:
         )
     if reply.get("advice"):
         warn(escape_control(f"Warning: {reply['advice']}"))
+    if names := ", ".join(reply.get("variables", ())):
+        echo(escape_control(f"Stored variables that return to release {target['number']}: {names}"))
     if "data" in reply:
         echo_lines(map(escape_control, _describe_data(reply["data"])))
     if plan:

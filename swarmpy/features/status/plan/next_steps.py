@@ -53,6 +53,7 @@ STEPS = {
     "undeployed": Step("swarmpy stack build-log {stack}"),
     "registry": _RELEASES,
     "variables": Step("swarmpy stack env ls {stack}", admin=True),
+    "failed-variables": _RELEASES,
     "repository": _RELEASES,
     "update": Step("swarmpy service ps --no-trunc {service}"),
     "route": _SERVICE_LOG,

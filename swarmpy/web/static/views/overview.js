@@ -56,7 +56,7 @@ function totals({ counts, snapshot }) {
 }
 
 /** Render a problem of the overview, or a finding of the doctor, which has no `category` and no `next`. */
-export function problemRow({ category = "open", next, ...found }) {
+export function problemRow({ category = "open", next, action, ...found }) {
   const problem = problemStatus(found);
   return h(
     "li",
@@ -70,6 +70,7 @@ export function problemRow({ category = "open", next, ...found }) {
       ),
       [problem.outage, problem.detail].map((text) => text && h("p", capitalize(text))),
       problem.fix && h("p", h("strong", "Fix: "), problem.fix),
+      action && h("div.actions", action),
       next && h("p", h("strong", next.node ? `Next, on ${next.node}: ` : "Next: "), command(next.command)),
     ),
   );

@@ -82,15 +82,17 @@ function showBuildLog(path, build) {
 
 function rollBack(path, stack, to) {
   const preview = load(`${path}/releases/${to}/rollback`);
+  const names = () => preview.data?.variables.join(", ");
   openDialog({
     title: `Roll back ${stack} to release ${to}?`,
     verb: "Roll back",
     danger: true,
     body: () => [
       h("p", "The data in volumes stays as it is."),
-      preview.data?.objects.length === 0 ? h("p", "Nothing would change.") : changeList(preview, "Now", "After"),
+      names() && h("p", `Stored variables that return to release ${to}: `, h("strong.breakable", names())),
+      preview.data?.objects.length === 0 ? h("p", "No service changes.") : changeList(preview, "Now", "After"),
     ],
-    isReady: () => preview.data?.objects.length > 0,
+    isReady: () => preview.data?.objects.length > 0 || Boolean(names()),
     submit: () => perform(`${path}/rollback`, { to, current: preview.data.current }),
   });
 }
@@ -118,6 +120,7 @@ function description(release) {
   const { failed_requests: failed, requests, commit, author } = release;
   return [
     h("div", [origin, release.message].filter(Boolean).join(": ")),
+    release.changed_variables?.length > 0 && h("div.breakable", `Variables: ${release.changed_variables.join(", ")}`),
     h("div.muted", commit && mono(commit.slice(0, 7), release.dirty && "-dirty", " "), author && `by ${author}`),
     errorLine(release.reason && capitalize(release.reason)),
     failed > 0 && errorLine(`${number(failed)} of ${count(requests, "request")} failed meanwhile`),
@@ -229,6 +232,11 @@ export function stackReleases(stack, signal) {
       const target = history.data?.rollback_target;
       return button("Roll back", () => rollBack(path, stack, target), Boolean(target));
     },
+    /** A rollback to the latest release changes only the stored variables. */
+    revertButton() {
+      const latest = history.data?.releases.at(-1);
+      return button("Revert the variables", () => rollBack(path, stack, latest.number), Boolean(latest));
+    },
     follow() {
       const follow = history.data?.follow;
       const isWrong = ["failed", "unreachable"].includes(follow?.state);
@@ -236,6 +244,7 @@ export function stackReleases(stack, signal) {
       const retry = button("Retry the commit", () => retryCommit(path, stack), follow?.state === "failed");
       return follow && h("div.toolbar", h("div.grow", summary), buildLog(follow.builds.at(-1)), retry);
     },
+    number: () => history.data?.releases.at(-1)?.number,
     isFollowed: () => Boolean(history.data?.follow),
     /** The release under way, or else the control that undoes one that has replaced data. */
     latest() {

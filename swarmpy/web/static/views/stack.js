@@ -27,11 +27,14 @@ function setMaintenance(stack, on) {
   });
 }
 
-function siteCard(stack, { data, error }) {
+const isFailedValue = (stack) => (problem) => problem.kind === "failed-variables" && problem.stack === stack;
+
+function siteCard(stack, { data, error }, revert) {
   if (!data) return card("Site", null, loading(error));
   const isOn = data.sites.some((site) => site.maintenance);
   const label = isOn ? "End maintenance" : "Start maintenance";
   const isKnown = !error && !store.problem;
+  const row = (problem) => problemRow({ ...problem, action: isFailedValue(stack)(problem) && revert });
   return card(
     "Site",
     button(label, () => setMaintenance(stack, !isOn), data.sites.length > 0),
@@ -44,16 +47,17 @@ function siteCard(stack, { data, error }) {
         h("strong", isKnown ? data.headline : "Cannot tell whether all is well."),
       ),
     ),
-    data.problems.length > 0 && h("ul.rows", data.problems.map(problemRow)),
+    data.problems.length > 0 && h("ul.rows", data.problems.map(row)),
   );
 }
 
 export function stackView({ id, signal }) {
-  const version = () => [sum(where("services", "stack", id), (service) => service.version), store.problems.size].join();
+  const specs = () => sum(where("services", "stack", id), (service) => service.version);
+  const version = () => [specs(), store.problems.size, where("problems", "stack", id).map(({ fix }) => fix)].join();
   const site = poll(`stacks/${encodeURIComponent(id)}/site`, signal, { interval: INTERVAL, version });
   const releases = stackReleases(id, signal);
   const data = stackData(id, signal, releases);
-  const variables = stackVariables(id, signal);
+  const variables = stackVariables(id, signal, releases.number, () => site.data?.problems.find(isFailedValue(id)));
   const listing = new Listing("services");
   return () => {
     const { services, status, running, total } = stackNamed(id);
@@ -66,7 +70,7 @@ export function stackView({ id, signal }) {
     return [
       pageHeader({ title: id, parent: "stacks", status, subtitle, actions: [listing.filterBox(), releases.button()] }),
       releases.latest(),
-      siteCard(id, site),
+      siteCard(id, site, releases.revertButton()),
       releases.follow(),
       servicesTable(listing, services, STACK_COLUMNS),
       data(site.data?.clone_of),

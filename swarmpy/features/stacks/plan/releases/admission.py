@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.releases import execution, recording, route_verdict
+from swarmpy.features.stacks.plan.releases import execution, recording, route_verdict, variables
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
@@ -20,6 +20,9 @@ def start(
     author = history.author_of(state, caller)
     release = replace(command.release, author=author, user_id=user.id if user else "")
     ledger = Ledger(now, state)
+    if release.restores and release.data is None:
+        release, changes = variables.roll_back(state, release, by_hand=True)
+        ledger.apply(changes)
     execution.start(ledger, release, admit, command.follows)
     return ledger.changes, c.Result(id=release.id)
 

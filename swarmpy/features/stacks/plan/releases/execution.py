@@ -7,7 +7,7 @@ last one stopped. Most releases fit in the entry that starts them.
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy import StackError
-from swarmpy.features.stacks.plan.releases import rollback, route_verdict, steps
+from swarmpy.features.stacks.plan.releases import rollback, route_verdict, steps, variables
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.stacks.plan.releases.steps import StoredStep
 from swarmpy.features.stacks.plan.settings import stored
@@ -177,6 +177,8 @@ def _fail(ledger: Ledger, release: Release, admit: AdmitStep, verdict: release_o
             user_id=release.user_id,
             steps=steps.encode(planned),
         )
+        undo, changes = variables.roll_back(ledger.state, undo, by_hand=False)
+        attempt.apply(changes)
         start(attempt, undo, admit)
     except (ClusterError, StackError) as error:
         ledger.put(replace(failed, reason=f"{failed.reason}; it was not rolled back: {error}"))

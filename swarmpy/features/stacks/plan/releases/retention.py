@@ -2,7 +2,7 @@
 
 from itertools import pairwise
 
-from swarmpy.features.stacks.plan.releases import rollback
+from swarmpy.features.stacks.plan.releases import rollback, variables
 from swarmpy.model.objects import Release
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.releases import data, history
@@ -35,7 +35,9 @@ def expired(state: ClusterState, stack: str) -> list[Release]:
 
 
 def _needed(state: ClusterState, releases: list[Release]) -> set[str]:
-    """Return the IDs of the releases that a rollback would return to, and of the commits before them."""
+    """Return the IDs of the releases that a rollback would return to, and of those that have their
+    commits and variables.
+    """
     latest = releases[-1]
     automatic = history.last_successful(state, latest.stack, latest.number)
     targets = [automatic, rollback.default_target(state, latest)]
@@ -44,5 +46,6 @@ def _needed(state: ClusterState, releases: list[Release]) -> set[str]:
     if first := data.unrepaired_failure(state, latest.stack):
         targets += [first, data.predecessor(state, first)]
     kept = [latest, *filter(None, targets)]
+    with_values = [one for item in kept for _, one in variables.first_changes(state, item).values()]
     baselines = [history.baseline(state, item) for item in kept if is_followed(state, latest.stack)]
-    return {item.id for item in (*kept, *baselines) if item}
+    return {item.id for item in (*kept, *baselines, *with_values) if item}
