@@ -11,6 +11,8 @@ from msgspec.structs import replace
 from swarmpy.model import decoding
 from swarmpy.model.calls import DONE, Done
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable, Unimplemented
+from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.labels.snapshots import VOLUME_LABEL
 from swarmpy.model.streams import volumes as vs
 from swarmpy.ports import (
     Body,
@@ -51,6 +53,7 @@ class VolumeStreams:
             handle(vs.LIST, self._list),
             answer(vs.MARK, self._mark),
             answer(vs.REMOVE, self._remove),
+            answer(vs.RENAME, self._rename),
             handle(vs.EXPORT, self._export),
             handle(vs.IMPORT, self._import),
             handle(vs.SEND, self._send),
@@ -117,6 +120,17 @@ class VolumeStreams:
             await self._engine.remove(container.id, keep_volumes=True)  # its image's may be kept
         await self._volumes.remove(volume.name)
         logger.info("volume removed: volume=%s", volume.name)
+        return DONE
+
+    async def _rename(self, params: vs.RenameParams) -> Done:
+        volume = await self._get(params.name)
+        vs.check_access(volume, idle=True)
+        labels = {key: value for key, value in volume.labels.items() if key == NAMESPACE_LABEL}
+        target = vs.ImportParams(name=params.new_name, labels=labels | {VOLUME_LABEL: "false"})
+        await check_target(self._volumes, target, idle=True)
+        await self._volumes.move_files(volume, target)
+        with suppress(FailedPrecondition):  # a stopped standalone container keeps the empty volume
+            await self._remove(vs.RemoveParams(name=volume.name))
         return DONE
 
     async def _export(self, channel: Channel, params: vs.VolumeParams) -> None:

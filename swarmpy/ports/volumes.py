@@ -145,6 +145,9 @@ class Volumes(Protocol):
     async def remove(self, name: str) -> None:
         """Remove a volume that no container refers to."""
 
+    async def move_files(self, volume: LocalVolume, target: ImportParams) -> None:
+        """Create the volume `target`, and exchange the files of the two, atomically and durably."""
+
     def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes]:
         """Yield the volume's files as a tar archive, in chunks of at most `MAX_CHUNK_BYTES`."""
 

@@ -6,6 +6,7 @@
 import asyncio
 from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import TYPE_CHECKING, Literal, Protocol
 
 from swarmpy.model.choices import OPTIONAL_SNAPSHOT
@@ -19,7 +20,8 @@ from swarmpy.model.storage import bound_path
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.releases import history, local_copies
-from swarmpy.plan.volumes import saved
+from swarmpy.plan.volumes import copies, saved
+from swarmpy.plan.volumes.mounts import record_of
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, open_call
@@ -155,7 +157,8 @@ def way_back(state: ClusterState, snapshot_id: str, keys: Iterable[Key]) -> list
 
 
 def ways_back_since(before: ClusterState, state: ClusterState, names: Container[str]) -> Iterator[str]:
-    """Yield `way_back` for those of the named volumes whose data was replaced between the two states.
+    """Yield `way_back` for those of the named volumes whose data was replaced between the two states, or
+    what became of an old copy.
 
     If the operation began again under a new leader, only its last snapshot has every write.
     """
@@ -164,7 +167,16 @@ def ways_back_since(before: ClusterState, state: ClusterState, names: Container[
         if run.is_of_replaced_data and run.restic_id and run.id not in before.snapshots:
             latest |= {key: run.id for key in run.keys if key[0] in names}
     for key, snapshot_id in latest.items():
-        yield from way_back(state, snapshot_id, [key])
+        record = record_of(before, *key)
+        others = chain(before.volumes_named(key[0]), before.bind_sources_at(key[0]))
+        if not (record and record.users) and any(one.users for one in others):
+            yield copies.stored_note(state, key, snapshot_id)
+        else:
+            yield from way_back(state, snapshot_id, [key])
+    for volume in state.volumes:
+        name = volume.name.rpartition(copies.KEPT_INFIX)[0]
+        if name in names and volume.id not in before.volumes:
+            yield copies.renamed_note(name, volume.node_name, volume.name)
 
 
 async def copy_ahead(open_stream: OpenStream, state: ClusterState, stack: str) -> None:

@@ -20,6 +20,7 @@ from swarmpy.model.snapshots import is_path
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.ports import Stream
+from swarmpy.streams import old_copies
 from swarmpy.streams.calls import OpenStream
 from swarmpy.streams.kept_data import Control, Kept
 from swarmpy.streams.volume_copy import commit
@@ -34,6 +35,7 @@ class Part:
     node: Node
     staging: AbstractAsyncContextManager[Stream]
     """Has the node stage the data, and yields the stream that awaits the commit."""
+    is_old_copy: bool = False
 
     @property
     def key(self) -> Key:
@@ -101,7 +103,12 @@ class Replacement:
     async def _keep(self, parts: Sequence[Part], leases: Mapping[str, Lease]) -> None:
         """Take the snapshot of the present data. This one is for a single volume."""
         (part,) = parts
-        self.kept = await leases[part.node.id].keep_replaced(self._open_stream, part.node)
+        if part.is_old_copy:
+            self.kept = await old_copies.store(self._control, self._open_stream, part.node, [part.name])
+            await leases[part.node.id].confirm()
+            await old_copies.rename_unstored(self._control, self._open_stream, part.node, self.kept)
+        else:
+            self.kept = await leases[part.node.id].keep_replaced(self._open_stream, part.node)
 
     async def _store_written(self) -> None:
         """Store `written` for a later attempt, before a node is told to write."""

@@ -5,7 +5,7 @@ If this manager dies, the holds expire and the tasks start again where they were
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Container, Sequence
 from contextlib import asynccontextmanager, suppress
 
 from swarmpy.model.commands import HoldVolume, ReleaseVolume
@@ -68,12 +68,13 @@ class Lease:
         """Renew now, which proves that no task has run since the holds were taken. Raises ClusterError."""
         await self._submit(renew=True)
 
-    async def keep_replaced(self, open_stream: OpenStream, node: Node) -> Kept:
+    async def keep_replaced(self, open_stream: OpenStream, node: Node, skipped: Container[str] = ()) -> Kept:
         """Take a snapshot of the node's held volumes, whose data is about to be replaced.
 
         It has every write, because no task has run since. Raises ClusterError if the data was not stored.
         """
-        kept = await keep_volumes(self._control, open_stream, node, self._names, "replaced")
+        names = tuple(name for name in self._names if name not in skipped)
+        kept = await keep_volumes(self._control, open_stream, node, names, "replaced")
         if kept.errors:
             raise FailedPrecondition(
                 f"{kept.warnings[-1]}. Its data was not replaced: use --no-snapshot to replace it for good"

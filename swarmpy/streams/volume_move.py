@@ -22,12 +22,13 @@ from swarmpy.plan.agent.tasks.container import engine_image
 from swarmpy.plan.images import successors
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.volume_lifecycle.moves import check_move, volumes_moving_with
-from swarmpy.plan.volumes.copies import is_superseded, occupied_message
+from swarmpy.plan.volumes.copies import occupied_message
 from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams import old_copies
 from swarmpy.streams.calls import OpenStream, open_call
 from swarmpy.streams.keep_alive import next_message
-from swarmpy.streams.kept_data import Control
+from swarmpy.streams.kept_data import Control, Kept
 from swarmpy.streams.volume_copy import VolumeCopy, expect, find_volumes, open_copy
 from swarmpy.streams.volume_lease import Lease
 
@@ -69,24 +70,32 @@ class Move:
         reason = f"a move from node {source.hostname} to {target.hostname}"
         lease = Lease(self._control, holder, names, [source, target], reason)
         async with AsyncExitStack() as stack:
-            copies = await self._open_copies(stack, state, names, source, target)
+            old = await self._old_copies(state, names, source, target)
+            copies = await self._open_copies(stack, names, old, source, target)
             await self._prepare_images(names, source, target)
             await self._enter("copying")
             reporter = asyncio.create_task(self._report_counts(), name="move-progress")
             stack.callback(reporter.cancel)
             for copy in copies:
                 await copy.precopy()
+            kept = Kept()
+            if old and not self.status.skips_snapshot:  # while the tasks still run
+                kept = await old_copies.store(self._control, self._open_stream, target, old)
+            if kept.notes:
+                for copy in copies:
+                    await copy.precopy()
             await self._prepare_images(names, source, target)  # a service may have changed during the copy
-            if problem := sickness.describe((await self._control.read_state()).nodes.get(target.id)):
-                raise Unavailable(f"{problem}: repair it, or choose another node")
+            _check_target(state, await self._control.read_state(), old, target)
             await self._enter("stopping")
             await stack.enter_async_context(lease.held())
             await self._enter("finishing")
             for copy in copies:
                 await copy.finish()
-            self._check_still_superseded(state, await self._control.read_state(), names)
             if self.status.overwrite and not self.status.skips_snapshot:
-                await lease.keep_replaced(self._open_stream, target)
+                await lease.keep_replaced(self._open_stream, target, old)
+            if kept.errors:
+                await lease.confirm()
+                await old_copies.rename_unstored(self._control, self._open_stream, target, kept)
             await self._enter("committing")
             await lease.confirm()
             for copy in copies:
@@ -98,8 +107,17 @@ class Move:
                 )
             )
 
+    async def _old_copies(
+        self, state: ClusterState, names: tuple[str, ...], source: Node, target: Node
+    ) -> list[str]:
+        """Return those of the volumes of which the target has an old copy."""
+        users = {user for name in names if (one := state.volume_on(name, source.id)) for user in one.users}
+        return [
+            name for name in names if await old_copies.is_on(self._open_stream, state, target, name, users)
+        ]
+
     async def _open_copies(
-        self, stack: AsyncExitStack, state: ClusterState, names: tuple[str, ...], source: Node, target: Node
+        self, stack: AsyncExitStack, names: tuple[str, ...], old: list[str], source: Node, target: Node
     ) -> list[VolumeCopy]:
         """Have the target make its checks, before any task is stopped."""
         copies = []
@@ -109,7 +127,7 @@ class Move:
             if not (found := await find_volumes(self._open_stream, source, name, sizes=True)):
                 raise NotFound(f"volume {name} not found on node {source.hostname}")
             total += found[0].size or 0
-            overwrite = self.status.overwrite or is_superseded(state, state.volume_on(name, target.id))
+            overwrite = self.status.overwrite or name in old
             progress = partial(self._copied.__setitem__, name)
             opening = open_copy(
                 self._open_stream, source, target, found[0], overwrite=overwrite, progress=progress
@@ -120,7 +138,7 @@ class Move:
                 occupied.append(name)
         if occupied:
             draining = not self.status.requested
-            raise AlreadyExists(occupied_message(state, occupied, target.id, draining=draining))
+            raise AlreadyExists(occupied_message(target.hostname, occupied, draining=draining))
         self.status = replace(self.status, total=total, fallback=max(copy.fallback for copy in copies))
         return copies
 
@@ -137,19 +155,6 @@ class Move:
                     f"get its image ({error}). If its registry login has expired, log in and run 'swarmpy "
                     f"service update --with-registry-auth {task.service_name}'"
                 ) from None
-
-    def _check_still_superseded(
-        self, before: ClusterState, now: ClusterState, names: tuple[str, ...]
-    ) -> None:
-        """Raise AlreadyExists if the target's old copy has come into use during the first pass."""
-        if self.status.overwrite:
-            return
-        for name in names:
-            was, still = (
-                is_superseded(one, one.volume_on(name, self.status.target)) for one in (before, now)
-            )
-            if was and not still:
-                raise AlreadyExists(occupied_message(now, [name], self.status.target, draining=False))
 
     async def _enter(self, phase: MovePhase) -> None:
         self._copied.clear()
@@ -186,6 +191,15 @@ class Move:
                 await expect(stream, "end")
         except ClusterError as error:  # a full disk must not keep a volume from leaving it
             logger.warning("cannot mark a volume: volume=%s node=%s error=%s", name, node.hostname, error)
+
+
+def _check_target(before: ClusterState, now: ClusterState, old: list[str], target: Node) -> None:
+    """Raise Unavailable if the target has become sick, or one of its old copies has come into use."""
+    if problem := sickness.describe(now.nodes.get(target.id)):
+        raise Unavailable(f"{problem}: repair it, or choose another node")
+    for name in old:
+        if before.volume_on(name, target.id) != now.volume_on(name, target.id):
+            raise Unavailable(f"volume {name} on node {target.hostname} was used during the copy: try again")
 
 
 async def prepare_image(

@@ -375,6 +375,12 @@ class EngineVolumes:
         """Remove a volume. Deleting its files can take long."""
         await self._client.request("DELETE", f"/volumes/{quote(name, safe='')}", read_timeout=None, slow=True)
 
+    async def move_files(self, volume: LocalVolume, target: ImportParams) -> None:
+        """Exchange the volume's directory with that of a new one."""
+        path = await create_volume(self._client, target.name, target.labels, target.options)
+        with volume_errors(f"move the files of volume {volume.name}"):
+            await asyncio.to_thread(files.replace_directory, Path(volume.mountpoint), path, overwrite=True)
+
     def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes]:
         """Yield the volume's files as a tar archive."""
         return files.archive(Path(volume.mountpoint))

@@ -199,7 +199,7 @@ class VolumesApi:
                 await self._context.submit(ForgetVolume(name=name, node_id=lost.node_id))
                 await audit(request, FORGOTTEN, volume=name, node=lost.node_name)
             else:
-                node = await self._locate(request, skip_moved=False)
+                node = await self._locate(request, skip_old=False)
                 kept = await self._operations().remove(
                     name, node, force=force, snapshot=_wants_snapshot(request)
                 )
@@ -320,12 +320,12 @@ class VolumesApi:
             raise HttpError(400, f"node {node.hostname} accepts no tasks: choose the target with --node")
         return node
 
-    async def _locate(self, request: web.Request, *, skip_moved: bool = True) -> Node:
+    async def _locate(self, request: web.Request, *, skip_old: bool = True) -> Node:
         control = self._context.control()
         name = request.match_info["id"]
         state = await control.read_state()
         reference = request.query.get("node", "")
-        return await catalog.locate(control, state, name, reference, skip_moved=skip_moved)
+        return await catalog.locate(control, state, name, reference, skip_old=skip_old)
 
     def _moves(self, emit: Emit) -> VolumeMoves:
         return VolumeMoves(self._context.control(), self._context.new_id, emit)

@@ -9,6 +9,7 @@ from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
 from swarmpy.plan.lookup import references
 from swarmpy.plan.volumes import replicas
+from swarmpy.plan.volumes.copies import is_left
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.volume_copy import find_volumes
@@ -61,11 +62,11 @@ async def fetch(control: ControlPlane, node: Node, name: str) -> vs.LocalVolume:
 
 
 async def locate(
-    control: ControlPlane, state: ClusterState, name: str, reference: str, *, skip_moved: bool = True
+    control: ControlPlane, state: ClusterState, name: str, reference: str, *, skip_old: bool = True
 ) -> Node:
     """Return the node `reference` if given, or else the only node with the volume. Raises ClusterError.
 
-    An unreachable node counts if the volume is on record there. With `skip_moved`, the source of a move
+    An unreachable node counts if the volume is on record there. With `skip_old`, an old copy
     counts only if there is no other copy.
     """
     if reference:
@@ -75,8 +76,8 @@ async def locate(
     listing = await list_nodes(control, state.nodes, name)
     nodes = [copy.node for copy in listing.copies]
     nodes += [node for node, _ in listing.unreachable if state.volume_on(name, node.id)]
-    if skip_moved:
-        moved = {record.node_id for record in state.volumes_named(name) if record.moved_to}
+    if skip_old:
+        moved = {record.node_id for record in state.volumes_named(name) if is_left(record)}
         nodes = [node for node in nodes if node.id not in moved] or nodes
     if not nodes:
         silent = ", ".join(node.hostname for node, _ in listing.unreachable)

@@ -45,9 +45,8 @@ class VolumeMoves:
             skips_snapshot=not snapshot,
         )
         await self._follow((await self._control.submit(request)).id, name, source, display)
-        if overwrite:
-            for line in ways_back_since(state, await self._control.read_state(), names):
-                await self._emit({"message": line})
+        for line in ways_back_since(state, await self._control.read_state(), names):
+            await self._emit({"message": line})
         if display.running:
             await self._emit({"message": f"Starting the tasks on {target.hostname}"})
             if not await wait_running(self._control, names, target.id, len(display.running)):

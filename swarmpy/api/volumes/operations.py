@@ -9,6 +9,8 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 
+from msgspec.structs import replace
+
 from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.moves import Emit
 from swarmpy.model.commands import ForgetVolume, RecordVolume, UseReplica
@@ -28,7 +30,7 @@ from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volume_lifecycle.moves import services_needing
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.affinity import shared_by
-from swarmpy.plan.volumes.copies import is_superseded, occupied_message
+from swarmpy.plan.volumes.copies import is_replaceable, is_superseded, occupied_message
 from swarmpy.plan.volumes.mounts import in_use_advice, is_moving, node_name, tasks_using
 from swarmpy.ports import ControlPlane, Stream
 from swarmpy.state.cluster_state import ClusterState
@@ -111,13 +113,17 @@ class VolumeOperations:
         snapshot: bool = True,
     ) -> Kept:
         """Fill a volume from a tar archive, which may be compressed. Tasks stop only once it is staged."""
-        _check_replaceable(await self._control.read_state(), params.name, node, stop=stop)
+        state = await self._control.read_state()
+        _check_replaceable(state, params.name, node, stop=stop)
+        is_old = is_replaceable(state, params.name, node.id)
+        params = replace(params, overwrite=params.overwrite or is_old)
         keeps = params.overwrite and snapshot
         operation = Replacement(
             self._control, self._control.open_stream, self._new_id(), "an import", keeps=keeps
         )
+        staging = self._staged(params, node, archive, stop=stop)
         try:
-            await operation.replace([Part(params.name, node, self._staged(params, node, archive, stop=stop))])
+            await operation.replace([Part(params.name, node, staging, is_old_copy=is_old)])
         except ClusterError as error:
             if not operation.written:
                 raise
@@ -133,8 +139,7 @@ class VolumeOperations:
             try:
                 staged = await stack.enter_async_context(open_import(self._control.open_stream, node, params))
             except AlreadyExists:
-                state = await self._control.read_state()
-                raise AlreadyExists(occupied_message(state, [params.name], node.id, draining=False)) from None
+                raise AlreadyExists(occupied_message(node.hostname, [params.name], draining=False)) from None
             async for data in _decompressed(archive):
                 await staged.write(data)
             stream = await staged.finish()

@@ -126,6 +126,13 @@ class RemoveParams(msgspec.Struct, frozen=True, kw_only=True):
     name: str
 
 
+class RenameParams(msgspec.Struct, frozen=True, kw_only=True):
+    """Moves the files of the volume `name` into a new volume, which is in no snapshot."""
+
+    name: str
+    new_name: str
+
+
 class VolumeParams(msgspec.Struct, frozen=True, kw_only=True):
     """Selects a volume. With `idle`, an export fails if a running container uses it."""
 
@@ -184,6 +191,7 @@ class ExportReply(msgspec.Struct, frozen=True):
 LIST = NodeCall("volume.list", ListParams, ListReply, timeout=30.0)
 MARK = NodeCall("volume.mark", MarkParams, Done, timeout=None)
 REMOVE = NodeCall("volume.remove", RemoveParams, Done, timeout=None)
+RENAME = NodeCall("volume.rename", RenameParams, Done, timeout=None)
 EXPORT = NodeCall("volume.export", VolumeParams, ExportReply, timeout=None)
 IMPORT = NodeCall("volume.import", ImportParams, Done, timeout=None)
 SEND = NodeCall("volume.send", VolumeParams, Empty, timeout=None)

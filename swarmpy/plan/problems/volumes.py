@@ -1,4 +1,4 @@
-"""Problems with data that is in no named volume, or that has a second writer."""
+"""Problems with data that is in no named volume, has a second writer, or cannot be moved."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -6,12 +6,14 @@ from dataclasses import replace
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.storage import noun_of
+from swarmpy.plan.diagnostics.drain_progress import MAX_MOVE_RETRIES
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
 from swarmpy.plan.problems.risks import of_service
 from swarmpy.plan.volume_lifecycle import unmounted
 from swarmpy.plan.volumes import foreign, scratch
 from swarmpy.plan.volumes.kept import kept_volumes
+from swarmpy.plan.volumes.mounts import node_name
 
 
 def left_volume_problems(facts: Facts) -> Iterator[Problem]:
@@ -38,6 +40,22 @@ def left_volume_problems(facts: Facts) -> Iterator[Problem]:
             stack=service.view.labels.get(NAMESPACE_LABEL, ""),
             occurred_at=volume.updated_at,
         )
+
+
+def failing_moves(facts: Facts) -> Iterator[Problem]:
+    """Yield a problem for each service whose volumes the leader has repeatedly failed to move."""
+    state = facts.state
+    found: dict[str, Problem] = {}
+    for volume in sorted(state.moving_volumes(), key=lambda one: one.name):
+        if volume.move is None or len(volume.move.failed_on) < MAX_MOVE_RETRIES:
+            continue
+        detail = (
+            f"volume {volume.name} cannot leave node {node_name(state, volume.node_id)}: {volume.move.error}"
+        )
+        fix = "remove that cause, and it moves within 5 minutes; or undo the drain or the constraint"
+        for service in filter(None, (state.service_named(user.service) for user in volume.users)):
+            found.setdefault(service.id, of_service("volume-move", service, "Volume not moved", detail, fix))
+    yield from found.values()
 
 
 def foreign_writers(facts: Facts) -> Iterator[Problem]:

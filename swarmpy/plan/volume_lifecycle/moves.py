@@ -17,7 +17,7 @@ from swarmpy.plan.scheduler.filters import NodeInfo, build_node_info, placement_
 from swarmpy.plan.scheduler.namespaces import next_task
 from swarmpy.plan.volumes import binds, replicas
 from swarmpy.plan.volumes.affinity import affinity_of
-from swarmpy.plan.volumes.copies import is_occupied
+from swarmpy.plan.volumes.copies import is_occupied, is_replaceable
 from swarmpy.plan.volumes.mounts import (
     is_local,
     mounts_name,
@@ -148,7 +148,8 @@ def choose_target(
     failed_on: Sequence[str] = (),
 ) -> str:
     """Return the ID of the least loaded node that fits the volumes' users. Nodes in `failed_on` come last,
-    and before them those with data of their own, which refuse the move, and those with a nearly full disk.
+    and before them those with data of their own, which refuse the move, those with a nearly full disk, and
+    those with an old copy that must be kept.
     Raises FailedPrecondition if no node fits, or the volumes must not move unasked.
     """
     for task in next_tasks(state, names, source):
@@ -157,9 +158,11 @@ def choose_target(
     infos = [node_info(state, node, arriving.get(node.id, [])) for node in state.nodes if node.id != source]
     last_failure = {node_id: number for number, node_id in enumerate(failed_on, 1)}
 
-    def rank(info: NodeInfo) -> tuple[int, bool, bool, int]:
-        occupied = any(is_occupied(state, name, info.node.id) for name in names)
-        return last_failure.get(info.node.id, 0), occupied, is_last_resort(info.node), info.active_tasks
+    def rank(info: NodeInfo) -> tuple[int, bool, bool, bool, int]:
+        node = info.node
+        occupied = [name for name in names if is_occupied(state, name, node.id)]
+        refuses = not all(is_replaceable(state, name, node.id) for name in occupied)
+        return last_failure.get(node.id, 0), refuses, is_last_resort(node), bool(occupied), info.active_tasks
 
     obstacles: list[str] = []
     for info in sorted(infos, key=rank):

@@ -14,6 +14,7 @@ from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volume_lifecycle.moves import next_tasks, volumes_moving_with
 from swarmpy.plan.volumes import binds, replicas
+from swarmpy.plan.volumes.copies import is_replaceable
 from swarmpy.plan.volumes.mounts import mounts_volume, node_name, record_of, tasks_using, user_of
 from swarmpy.plan.volumes.restores import is_restoring, restore_of
 from swarmpy.plan.volumes.waits import listed
@@ -237,14 +238,13 @@ def _lost_companions(state: ClusterState, volume: Volume) -> Iterator[Volume]:
 def _any_node(state: ClusterState, name: str) -> str:
     def is_free(node_id: str) -> bool:
         coming = (item for item in state.volumes_named(name) if is_restoring(item))
-        return not state.volume_on(name, node_id) and all(
-            restore_of(item).target != node_id for item in coming
-        )
+        is_taken = state.volume_on(name, node_id) and not is_replaceable(state, name, node_id)
+        return not is_taken and all(restore_of(item).target != node_id for item in coming)
 
     nodes = [node.id for node in state.nodes if is_reachable(node) and is_active(node) and is_free(node.id)]
     if not nodes:
         raise FailedPrecondition(f"no active node is without a volume {name}: choose one with --node")
-    return min(nodes, key=lambda key: len(state.tasks_on(key)))
+    return min(nodes, key=lambda key: (is_replaceable(state, name, key), len(state.tasks_on(key))))
 
 
 def _checked(state: ClusterState, command: RestoreVolumes) -> RestoreVolumes:

@@ -1,11 +1,18 @@
 """The copies of a volume that nodes keep after a slot has gone elsewhere, and what replacing one loses."""
 
 from collections.abc import Collection, Sequence
+from datetime import UTC, datetime
 
 from swarmpy.model.objects import Volume, VolumeUser
+from swarmpy.model.snapshots import is_path
+from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.volumes.mounts import is_local, node_name
+from swarmpy.plan.volumes.mounts import is_local, new_volume, node_name
+from swarmpy.plan.volumes.saved import Key, restore_command, volume_entries
 from swarmpy.state.cluster_state import ClusterState
+
+KEPT_INFIX = "-old-"
+"""An old copy that no snapshot has is kept as the volume NAME-old-TIME."""
 
 
 def is_old_copy(volume: Volume, user: VolumeUser) -> bool:
@@ -13,9 +20,25 @@ def is_old_copy(volume: Volume, user: VolumeUser) -> bool:
     return is_local(volume) and not volume.provisional and (user in volume.left_by or not volume.users)
 
 
+def is_left(volume: Volume) -> bool:
+    """Return whether all of the volume's users have gone on to another copy."""
+    return not volume.users and bool(volume.moved_to or volume.left_by)
+
+
+def is_replaceable(state: ClusterState, name: str, node_id: str) -> bool:
+    """Return whether the node has an old copy of a volume or bind source, which blocks no operation.
+
+    A source's record does not list former users, but snapshots list only sources that tasks wrote to.
+    """
+    if is_path(name):
+        return (name, node_id) in volume_entries(state) and not new_volume(state, name, node_id).users
+    volume = state.volume_on(name, node_id)
+    return volume is not None and is_local(volume) and is_left(volume) and not volume.restored_from
+
+
 def is_superseded(state: ClusterState, volume: Volume | None) -> bool:
-    """Return whether the volume is the source of a move whose data still exists on a node that is up. No
-    other copy may be deleted or replaced unasked.
+    """Return whether the volume is the source of a move whose data still exists on a node that is up. Any
+    other copy may have unique writes.
     """
     if volume is None or not volume.moved_to or volume.left_by or volume.restored_from:
         return False
@@ -29,7 +52,7 @@ def is_superseded(state: ClusterState, volume: Volume | None) -> bool:
 
 
 def is_occupied(state: ClusterState, name: str, node_id: str) -> bool:
-    """Return whether the node is known to have a volume of that name which a move must not replace."""
+    """Return whether the node is known to have a volume of that name which may have unique writes."""
     volume = state.volume_on(name, node_id)
     return volume is not None and not volume.provisional and not is_superseded(state, volume)
 
@@ -43,20 +66,25 @@ def start_elsewhere(state: ClusterState, user: VolumeUser, names: Collection[str
     return f"starts on another node without that data{risk}"
 
 
-def occupied_message(state: ClusterState, names: Sequence[str], node_id: str, *, draining: bool) -> str:
-    """Explain a refusal to replace a node's volumes."""
-    node = node_name(state, node_id)
-    records = [state.volume_on(name, node_id) for name in names]
-    found = " and ".join(_describe(state, name, item) for name, item in zip(names, records, strict=True))
-    advice = "export it first, then remove it" + (", and drain again" if draining else " or use --overwrite")
+def occupied_message(node: str, names: Sequence[str], *, draining: bool) -> str:
+    """Explain a refusal to replace volumes that are no old copies."""
+    found = " and ".join(f"a volume {name} that is not empty" for name in names)
+    advice = "export it first, then remove it" + ("" if draining else " or use --overwrite")
     return f"node {node} has {found}: {advice}"
 
 
-def _describe(state: ClusterState, name: str, record: Volume | None) -> str:
-    if record is not None and record.moved_to:
-        target = node_name(state, record.moved_to)
-        return f"the old copy of volume {name} that a move to {target} left, which may be the last one"
-    if record is not None and record.left_by and not record.users:
-        users = ", ".join(user.name for user in record.left_by)
-        return f"the volume {name} that {users} left behind, whose content exists nowhere else"
-    return f"a volume {name} that is not empty"
+def kept_name(name: str, at: int) -> str:
+    """Return the name under which an old copy is kept from the time `at` (ns)."""
+    return f"{name}{KEPT_INFIX}{datetime.fromtimestamp(at // SECOND, UTC):%Y%m%d-%H%M%S}"
+
+
+def stored_note(state: ClusterState, key: Key, snapshot_id: str) -> str:
+    """Say how to read an old copy that is in a snapshot."""
+    name = key[0].strip("/").replace("/", ".")
+    command = restore_command(state, key, snapshot_id, "--as", f"{name}-old", overwrite=False)
+    return f"To read the old copy that node {node_name(state, key[1])} had: {command}"
+
+
+def renamed_note(name: str, node: str, new_name: str) -> str:
+    """Say where an old copy is that no snapshot has."""
+    return f"The old copy of {name} on node {node} is now the volume {new_name} until you remove it"

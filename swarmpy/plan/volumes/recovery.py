@@ -89,15 +89,11 @@ def describe_sources(state: ClusterState, lost: Volume) -> str:
 def _snapshot(state: ClusterState, lost: Volume) -> Iterator[Source]:
     if state.cluster is None or (settings := state.cluster.snapshots) is None:
         return
-    may_replace = any(_copies(state, lost)) and not replicas.active(state, lost.name)
-    command = restore_command(state, (lost.name, lost.node_id), "", overwrite=may_replace)
-    note = " (it replaces an old copy only if no other node can take it)" if may_replace else ""
+    command = restore_command(state, (lost.name, lost.node_id), "", overwrite=False)
     if entry := last_good(state, volume_entries(state), lost):
-        yield Source(
-            f"the snapshot{note}", command, entry.taken_at, is_of_lost_node=entry.node_id == lost.node_id
-        )
+        yield Source("the snapshot", command, entry.taken_at, is_of_lost_node=entry.node_id == lost.node_id)
     elif lost.restored_by and not any(fnmatchcase(lost.name, pattern) for pattern in settings.exclude):
-        yield Source(f"the snapshot that it was restored from{note}", command, 0, is_exact=False)
+        yield Source("the snapshot that it was restored from", command, 0, is_exact=False)
 
 
 def _copies(state: ClusterState, lost: Volume) -> Iterator[Source]:

@@ -264,6 +264,11 @@ class SimVolumes:
         self._storage.options.pop(name, None)
         self._storage.hostnames.pop(name, None)
 
+    async def move_files(self, volume: LocalVolume, target: ImportParams) -> None:
+        """Give a new volume the content."""
+        await _Staging(self._storage, self, self._storage.content[volume.name]).commit(target)
+        self._storage.content[volume.name] = b""
+
     async def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes]:
         """Yield the volume's content at `BYTES_PER_SECOND`."""
         content = self._storage.content[volume.name]

@@ -547,30 +547,27 @@ def test_advice_recommends_the_newest_data_and_following_it_works(cluster, snaps
         cluster.release(old)
     cluster.advance(600)
     cluster.lose(home)
-    restore = f"'swarmpy snapshot restore --overwrite --from {home} data'"
+    restore = f"'swarmpy snapshot restore --from {home} data'"
     use = f"'swarmpy volume use --node {old} data'"
     recommended, _, listed = cluster.reasons().partition(". What is left, newest first: ")
     assert recommended.endswith(f"if it is gone, run {restore if snapshot_is_newer else use}")
     assert f"with {use if snapshot_is_newer else restore}; or start empty" in listed
     assert ("(10 minutes before the loss)" if snapshot_is_newer else "(2 hours before the loss)") in listed
     assert "(70 minutes before the loss)" in listed
-    cluster.request(source=home, overwrite=True)
+    cluster.request(source=home)
     cluster.finish_restores()
     assert len(cluster.data()) == 1
     assert old not in cluster.where()
 
 
 @pytest.mark.parametrize("names_node", [False, True])
-def test_refusal_names_the_node_whose_old_copy_is_in_the_way(cluster, names_node):
+def test_restore_goes_to_a_node_with_an_old_copy_if_no_other_is_left(cluster, names_node):
     old = deploy_database(cluster)
     home = cluster.move(old, other_than(old))
     for node in {"w1", "w2", "w3"} - {old}:
         cluster.lose(node)
-    assert f"'swarmpy snapshot restore --overwrite --from {home} data'" in cluster.reasons()
-    assert "replaces an old copy only if" in cluster.reasons()
-    with pytest.raises(FailedPrecondition, match=f"--node {old} --overwrite"):
-        cluster.request(source=home)
-    cluster.request(source=home, node=old if names_node else "", overwrite=True)
+    assert f"'swarmpy snapshot restore --from {home} data'" in cluster.reasons()
+    cluster.request(source=home, node=old if names_node else "")
     cluster.finish_restores()
     assert cluster.data() == [[f"data@{old}", f"wal@{old}"]]
 

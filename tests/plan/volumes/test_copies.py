@@ -7,7 +7,7 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.volume_lifecycle.moves import check_move, services_needing
-from swarmpy.plan.volumes.copies import occupied_message
+from swarmpy.plan.volumes.copies import is_replaceable, is_superseded
 from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful
 
 
@@ -30,12 +30,12 @@ def leave_behind(cluster, affinity: str = "") -> str:
     return home
 
 
-@pytest.mark.parametrize("draining", [False, True])
-def test_data_that_was_left_behind_is_to_be_exported_before_it_is_replaced(cluster, draining):
+def test_data_that_was_left_behind_may_be_replaced_but_has_unique_writes(cluster):
     home = leave_behind(cluster)
-    message = occupied_message(cluster.state, ["data"], f"node-{home}", draining=draining)
-    assert "that db.1 left behind, whose content exists nowhere else: export it first" in message
-    assert "swarmpy volume" not in message
+    state = cluster.state
+    assert is_replaceable(state, "data", f"node-{home}")
+    assert not is_superseded(state, state.volume_on("data", f"node-{home}"))
+    assert not is_replaceable(state, "data", f"node-{other_than(home)}")
 
 
 def test_source_of_an_earlier_move_is_not_reused(cluster):

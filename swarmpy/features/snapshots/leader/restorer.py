@@ -18,14 +18,16 @@ from swarmpy.features.snapshots.streams.nodes import has_data
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceRestores, ReportRestore
 from swarmpy.model.errors import AlreadyExists, ClusterError, Unavailable
-from swarmpy.model.objects import RestorePhase, Volume
+from swarmpy.model.objects import Node, RestorePhase, Volume
 from swarmpy.model.specs import SECOND
+from swarmpy.model.storage import bound_path
 from swarmpy.model.streams import volumes as vs
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes import folders
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.restores import restore_of
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams import old_copies
 from swarmpy.streams.replacement import Part, Replacement
 from swarmpy.streams.task_group import TaskGroup
 
@@ -69,11 +71,15 @@ class _Attempt(Replacement):
         node = state.nodes.get(self.status.target)
         if node is None or not is_reachable(node):
             raise Unavailable(f"node {node_name(state, status.target)} is down")
+        options = folders.options_on(state, self._volume, node.id)
+        is_old = await self._replaces_old_copy(state, node, bound_path(options))
+        if is_old:
+            self._keeps = not status.skips_snapshot
         target = vs.ImportParams(
             name=status.name,
-            overwrite=status.overwrite or status.written,
+            overwrite=status.overwrite or status.written or is_old,
             labels=status.labels,
-            options=folders.options_on(state, self._volume, node.id),
+            options=options,
             size=status.total,
         )
         try:
@@ -82,12 +88,20 @@ class _Attempt(Replacement):
             ):
                 raise AlreadyExists(status.name)  # its snapshots may have been lost with the managers
             staging = staged(self._leader, self._restic, node, status, target, self._report)
-            await self.replace([Part(status.name, node, staging)])
+            await self.replace([Part(status.name, node, staging, is_old_copy=is_old)])
         except AlreadyExists:
             advice = "use --overwrite to replace it, or --as NAME" if status.requested else "remove it"
             raise AlreadyExists(
                 f"node {node.hostname} has a volume {status.name} that is not empty: {advice}"
             ) from None
+
+    async def _replaces_old_copy(self, state: ClusterState, node: Node, folder: str) -> bool:
+        """After a cluster's restore, a volume that only its mark ties to the users may be the newest."""
+        users = self._volume.users if self.status.requested else ()
+        name = self.status.name
+        if not await old_copies.is_on(self._open_stream, state, node, name, users):
+            return False
+        return await has_data(self._open_stream, node, folder or name)
 
     async def _report(self, size: int) -> None:
         if (self.status.phase, self.status.copied) != ("copying", size):

@@ -18,7 +18,7 @@ from swarmpy.plan.admission.cluster import require_node
 from swarmpy.plan.admission.volume.commands import require_hold
 from swarmpy.plan.admission.volume.moves import MAX_TEXT
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
-from swarmpy.plan.nodes.status import is_active, is_reachable
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes import binds, folders, replicas
 from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
 from swarmpy.plan.volumes.mounts import is_local, is_moving, mounts_volume, new_volume, user_of
@@ -77,28 +77,8 @@ def request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Chan
                 f"volume {group[0].name} cannot be restored on node {node.hostname}: {obstacle}; choose "
                 "another node, or see --overwrite and --as"
             )
-    target = target or _choose(state, targets, group)
+    target = target or targets.choose(group)
     return [Put(restore_planner.with_target(now, state, item, target), "snapshot restore") for item in group]
-
-
-def _choose(state: ClusterState, targets: restore_planner.Targets, group: list[Volume]) -> str:
-    """Return the ID of the node to restore a group of volumes on, or raise FailedPrecondition.
-
-    In a small cluster, the only node that is left may have an old copy. Only --overwrite replaces it.
-    """
-    try:
-        return targets.choose(group)
-    except FailedPrecondition as error:
-        usable = (node for node in state.nodes if is_reachable(node) and is_active(node))
-        for node in (node for node in usable if not targets.obstacle(group, node, overwrite=True)):
-            copies = filter(None, (state.volume_on(item.name, node.id) for item in group))
-            if restore_of(group[0]).overwrite and not any(copy.users for copy in copies):
-                return node.id
-            raise FailedPrecondition(
-                f"{error.message}, or export the copy on node {node.hostname} if you need it, and replace it "
-                f"with --node {node.hostname} --overwrite"
-            ) from None
-        raise
 
 
 def _check_idle(state: ClusterState, volume: Volume) -> None:

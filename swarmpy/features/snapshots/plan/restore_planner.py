@@ -17,6 +17,7 @@ from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volume_lifecycle.moves import misfit, next_tasks, node_info
 from swarmpy.plan.volume_lifecycle.relocation import MAX_REMEMBERED_FAILURES, retry_time
 from swarmpy.plan.volumes import replicas
+from swarmpy.plan.volumes.copies import is_left, is_replaceable
 from swarmpy.plan.volumes.durability import safety
 from swarmpy.plan.volumes.mounts import mounts_volume, user_of
 from swarmpy.plan.volumes.restores import is_restoring, name_for, restore_of
@@ -74,7 +75,7 @@ def plan(now: int, state: ClusterState) -> Plan:
     unplaced: list[Volume] = []
     for volume in state.restoring_volumes():
         restore = restore_of(volume)
-        is_over = retry_time(restore) <= now if restore.requested else _is_old_copy(volume)
+        is_over = retry_time(restore) <= now if restore.requested else is_left(volume)
         if is_over:
             changes.append(end(volume, "its restore is over"))
         elif restore.requested:
@@ -95,14 +96,6 @@ def plan(now: int, state: ClusterState) -> Plan:
                 break
     failed = (item.restore for item in state.restoring_volumes())
     return Plan(tuple(changes), earliest(retry_time(one) for one in failed if one and one.phase == "failed"))
-
-
-def _is_old_copy(volume: Volume) -> bool:
-    """Return whether another copy has replaced this one.
-
-    That happens if the data turns up on another node, or a user chooses or imports another copy.
-    """
-    return not volume.users and bool(volume.moved_to or volume.left_by)
 
 
 def _retried(now: int, state: ClusterState, volume: Volume) -> VolumeRestore | None:
@@ -177,10 +170,11 @@ class Targets:
         failed_on = [key for item in group for key in restore_of(item).failed_on]
         is_replicated = any(self._state.replicated_named(item.name) for item in group)
 
-        def rank(node: Node) -> tuple[int, int, bool, int]:
+        def rank(node: Node) -> tuple[int, int, bool, bool, int]:
+            has_old_copy = any(is_replaceable(self._state, item.name, node.id) for item in group)
             load = len(self._state.tasks_on(node.id)) + len(self._arriving[node.id])
             risk = -safety(node) if is_replicated else 0
-            return failed_on.count(node.id), risk, node.hostname != group[0].node_name, load
+            return failed_on.count(node.id), risk, has_old_copy, node.hostname != group[0].node_name, load
 
         obstacles = []
         for node in sorted(self._nodes, key=rank):
@@ -208,7 +202,9 @@ class Targets:
                 return obstacle
             if there is not None and (users := [user.name for user in there.users if user.slot]):
                 return f"{users[0]} uses the volume {name} there"
-            if there is not None and not there.provisional and not overwrite:
+            if there is not None and not (
+                there.provisional or overwrite or is_replaceable(state, name, node.id)
+            ):
                 return f"it has a volume {name} already"
         if (home := self._home(group)) is not None and home.id != node.id:
             return f"the other volumes of the task are on node {home.hostname}"

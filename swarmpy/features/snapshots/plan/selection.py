@@ -20,6 +20,7 @@ from swarmpy.plan.releases.history import service_names
 from swarmpy.plan.volume_lifecycle.moves import next_tasks
 from swarmpy.plan.volumes import folders, replicas, uses
 from swarmpy.plan.volumes.binds import pinned_sources
+from swarmpy.plan.volumes.copies import is_replaceable
 from swarmpy.plan.volumes.data import classify
 from swarmpy.plan.volumes.mounts import is_local, record_of, task_volumes, user_of
 from swarmpy.plan.volumes.restores import is_restoring
@@ -126,7 +127,8 @@ def select(
     entries = volume_entries(state)
     mounted = uses.of_services(state, state.services)
     written = {key for key, found in mounted.items() if any(use.mount.holds_data for use in found)}
-    needed = _needed(state).union(run.keys if run and run.is_of_replaced_data else ())
+    replaced = run.keys if run and run.is_of_replaced_data else ()
+    needed = _needed(state).union(replaced)
     wanted = needed.union(uses.unrecorded(state, mounted))
     for node_id, listing in sorted(listings.items()):
         if isinstance(listing, str):
@@ -140,7 +142,10 @@ def select(
             bound = bound_folders(state, run, node_id, listing)
             for volume in listing:
                 key = volume.name, node_id
-                if volume.name not in made_up and _holds_data(state, volume, node_id, key in wanted):
+                is_old = key in replaced and is_replaceable(state, *key)
+                if volume.name not in made_up and (
+                    is_old or _holds_data(state, volume, node_id, key in wanted)
+                ):
                     _add(selection, key, volume, is_bound=volume.name in bound, is_data=key in written)
     seen = selection.volumes.keys() | selection.errors.keys() | selection.excluded
     selection.errors |= dict.fromkeys(needed - seen, MISSING)
