@@ -111,7 +111,6 @@ def findings(seen: Observed) -> list[Finding]:
         _clock,
         _quorum,
         _certificate,
-        _volume_affinity,
         _ingress_isolation,
     )
     return [finding for check in checks for finding in check(seen)]
@@ -409,10 +408,3 @@ def _ingress_isolation(seen: Observed) -> Iterator[Finding]:
             "Run `swarmpy swarm update --ingress-isolation on`. Services that do so need an overlay network."
         )
         yield Finding("ingress", "warning", message, fix)
-
-
-def _volume_affinity(seen: Observed) -> Iterator[Finding]:
-    affinity = (seen.status or {}).get("cluster", {}).get("volume_affinity")
-    if affinity in ("preferred", "none"):
-        message = f"the default volume affinity is {affinity}: a database can start on an empty volume"
-        yield Finding("volumes", "warning", message, "Run `swarmpy swarm update --volume-affinity auto`.")

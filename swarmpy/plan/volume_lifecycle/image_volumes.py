@@ -1,4 +1,4 @@
-"""Warnings about the volumes that only an image declares (`VOLUME`), and about the image's files."""
+"""Warnings about the volumes that have no name in the spec, and about the image's files."""
 
 from collections.abc import Iterator
 
@@ -14,12 +14,8 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def unkept_data(state: ClusterState, task: Task) -> set[str]:
-    """Return the paths of the task's image volumes that hold data, and that no later task gets."""
-    return _paths_with_data(state, task) - mounted_paths(task.template)
-
-
-def _paths_with_data(state: ClusterState, task: Task) -> set[str]:
-    return {item.target for item in data.classify(state, task) if item.kind == "image" and item.holds_data}
+    """Return the paths of the task's image volumes and anonymous volumes whose data no later task gets."""
+    return {item.target for item in data.classify(state, task) if item.holds_data and not item.source}
 
 
 def deployment_warnings(state: ClusterState, service: Service) -> list[str]:
@@ -43,21 +39,23 @@ def kept_file_warnings(state: ClusterState, service: Service) -> list[str]:
 
 
 def update_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
-    """Warn if the update replaces a task whose successor lacks the data in its image's volumes."""
+    """Warn if the update replaces a task whose successor lacks the data in its volumes without a name."""
     if old is None or old.spec_version == new.spec_version or new.view.is_job:
         return
     for task in state.tasks_of(old.id):
         is_running = task.status.state is TaskState.RUNNING and not task.is_canary
-        paths = _paths_with_data(state, task) if is_running else set()
-        if not paths or not is_dirty(new, task, state.nodes.get(task.node_id)):
+        mounts = data.classify(state, task) if is_running else []
+        paths = {item.target for item in mounts if item.kind == "image" and item.holds_data}
+        lost = unkept_data(state, task) if mounts else set()
+        if not (paths or lost) or not is_dirty(new, task, state.nodes.get(task.node_id)):
             continue
         successor = new_task(state.at, state, new, task.slot_key, origin="volume")
         if new.update_order == "start-first":
             successor = beside_predecessor(state, new, task, successor) or successor
-        if lost := unkept_data(state, task) | (paths - mounted_paths(successor.template)):
+        if lost := lost | (paths - mounted_paths(successor.template)):
             yield (
-                f"the new tasks start without the data in {listed(lost)}, where only the image declares a "
-                "volume ('swarmpy volume ls' lists the old ones): to pass it on, use stop-first and the "
+                f"the new tasks start without the data in {listed(lost)}, whose volume has no name in the "
+                "spec: to keep data there across updates, mount a named volume, or use stop-first and the "
                 "volume affinity auto"
             )
             return

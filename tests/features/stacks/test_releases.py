@@ -8,17 +8,20 @@ from swarmpy.features.stacks.plan.releases import execution, rollback
 from swarmpy.features.stacks.plan.releases.problems import release_problems
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.labels import ROUTES_LABEL, autoscale, checkpoints, dependencies
+from swarmpy.model.labels import ROUTES_LABEL, autoscale, checkpoints, dependencies, volumes
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Image
 from swarmpy.plan import images
 from swarmpy.plan.http_routes.outages import find_outage
 from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.problems.services import assess
+from swarmpy.plan.volumes.mounts import task_volumes
 from swarmpy.state import serialization
 from tests.features.rules import ADMIT_STEP
 from tests.features.stacks.harness import file, network, service
 from tests.features.stacks.release_harness import ALICE, JOB, Releases, app
+
+ANONYMOUS = {"Type": "volume", "Target": "/data"}
 
 
 @pytest.fixture
@@ -249,11 +252,25 @@ def test_rollback_neither_runs_nor_awaits_a_migration_unless_asked(h):
 
 def test_rollback_keeps_anonymous_volumes_and_restores_networks(h):
     h.deploy(app(1, networks=["back"]), networks=(network("back"),))
-    h.deploy(app(2), app(2, "db", mounts=[{"Type": "volume", "Target": "/data"}]))
+    h.deploy(app(2), app(2, "db", mounts=[ANONYMOUS], labels={volumes.LABEL: volumes.PREFERRED}))
     h.submit(c.RemoveNetwork(network=h.state.network_named("back").id))
     actions = {step.name: step.action for step in h.roll_back()}
     assert actions == {"db": "leave", "back": "create", "web": "update"}
     assert (h.images(), h.images("db"), h.states[-1]) == ({"app:1"}, {"app:2"}, "succeeded")
+
+
+def test_rollback_removes_a_service_whose_anonymous_volume_outlives_it(h):
+    def volumes_in_use():
+        tasks = h.running(h.state.service_named("db").id)
+        return {(name, task.node_id) for task in tasks for name in task_volumes(h.state, task, task.node_id)}
+
+    h.deploy(app(1))
+    h.deploy(app(2), app(2, "db", mounts=[ANONYMOUS]))
+    before = volumes_in_use()
+    assert {step.name: step.action for step in h.roll_back()} == {"db": "remove", "web": "update"}
+    assert {(volume.name, volume.node_id) for volume in h.state.volumes} == before
+    h.deploy(app(3), app(3, "db", mounts=[ANONYMOUS]))
+    assert (volumes_in_use(), len(before)) == (before, 2)
 
 
 def test_recreation_continues_from_the_stored_state(h):

@@ -25,8 +25,7 @@ def test_split_replicas_are_reported_until_a_copy_is_chosen(cluster):
     assert report.detail.startswith("nodes w1, w2, w3 each have files of service web")
     assert "--volume-affinity shared web' and keep one copy with 'swarmpy volume use" in report.fix
 
-    [warning] = cluster.deploy(web(3, affinity="shared"))
-    assert "has diverged copies on nodes w1, w2, w3" in warning
+    assert cluster.deploy(web(3, affinity="shared")) == ()
     cluster.deploy(web(4, affinity="shared"))
     assert cluster.where("web") == homes
     assert ["swarmpy volume use" in task.status.err for task in cluster.slots("web")].count(True) == 1

@@ -149,32 +149,18 @@ def test_invalid_or_misplaced_label_is_refused(cluster):
         cluster.deploy(spec("db", template={"ContainerSpec": {"Image": "a", "Labels": {LABEL: "required"}}}))
 
 
-def test_hint_is_given_once_and_only_to_a_movable_single_replica(cluster):
-    [hint] = cluster.deploy(stateful())
-    assert "--volume-affinity auto" in hint
-    assert cluster.deploy(stateful(image="app:2")) == ()
-    assert cluster.deploy(stateful("many", 2)) == cluster.deploy(stateful("each", None)) == ()
-    assert (
-        cluster.deploy(stateful("set", template={"Placement": {"Constraints": ["node.hostname==w1"]}})) == ()
-    )
-
-
 @pytest.mark.parametrize("name", ["data", "data-{{.Task.Slot}}"])
 def test_one_name_with_two_definitions_warns(name):
     cluster = VolumeHarness(new=True)
     old, new = (mount(name, type="nfs", o="password=hunter2", device=device) for device in (":/a", ":/b"))
     assert cluster.deploy(stateful(mounts=[old])) == ()
     cluster.deploy(stateful(replicas=0, mounts=[old]))
-    with_service, recreated = cluster.deploy(stateful("other", 0, mounts=[new]))
-    assert with_service.startswith("service db mounts volume data")
+    [recreated] = cluster.deploy(stateful("other", 0, mounts=[new]))
     assert "with its new options" in recreated
-    assert "hunter2" not in recreated + with_service
+    assert "hunter2" not in recreated
 
 
-def test_changed_definition_warns_without_a_known_node(cluster):
-    cluster.deploy(stateful(replicas=0))
-    [warning] = cluster.deploy(stateful(replicas=0, mounts=[mount(driver="ebs")]))
-    assert warning.startswith("volume data had driver local before")
+def test_two_definitions_in_one_service_warn(cluster):
     twice = [mount("logs"), mount("logs", driver="ebs") | {"Target": "/again"}]
     [warning] = cluster.deploy(stateful("twice", 0, mounts=twice))
     assert warning.startswith("volume logs is mounted again with driver ebs")

@@ -230,8 +230,7 @@ def test_requested_move_can_be_joined_and_cancelled(cluster):
 
 
 def test_anonymous_volume_keeps_its_name_and_restarts_nothing(cluster):
-    [notice] = cluster.deploy(stateful(replicas=2, mounts=[mount("")]))
-    assert notice.startswith("each replica gets an anonymous volume at /0")
+    assert cluster.deploy(stateful(replicas=2, mounts=[mount("")])) == ()
     names = {volume.name for volume in cluster.state.volumes}
     assert cluster.deploy(stateful(replicas=2, mounts=[mount("")], image="app:2")) == ()
     tasks = cluster.slots()
@@ -248,7 +247,18 @@ def test_anonymous_volume_keeps_its_name_and_restarts_nothing(cluster):
 def test_loss_of_an_anonymous_volume_is_announced_without_auto(cluster):
     assert cluster.deploy(stateful(mounts=[mount("")], affinity="preferred")) == ()
     [warning] = cluster.deploy(stateful(mounts=[mount("")], affinity="preferred", image="app:2"))
-    assert "is lost when its task is replaced" in warning
+    assert "start without the data in /0" in warning
+
+
+def test_loss_of_scratch_in_an_anonymous_volume_is_not_announced(cluster):
+    cache = [mount("") | {"Target": "/var/cache/app"}]
+    cluster.deploy(stateful(mounts=cache, affinity="preferred"))
+    assert cluster.deploy(stateful(mounts=cache, affinity="preferred", image="app:2")) == ()
+
+
+def test_affinity_shared_on_a_bind_mount_gets_no_warning(cluster):
+    folder = {"Type": "bind", "Source": "/srv/uploads", "Target": "/uploads"}
+    assert cluster.deploy(stateful(mounts=[folder], affinity="shared")) == ()
 
 
 def test_scaling_that_asks_for_an_empty_volume_says_so(cluster):

@@ -8,7 +8,7 @@ from swarmpy.model import storage
 from swarmpy.model.choices import ONE_FOLDER
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.compose import is_from_compose
-from swarmpy.model.labels.volumes import AUTO, LABEL, PREFERRED, SHARED
+from swarmpy.model.labels.volumes import AUTO, SHARED
 from swarmpy.model.objects import Service
 from swarmpy.plan import constraints
 from swarmpy.plan.volume_lifecycle import inference
@@ -21,8 +21,7 @@ from swarmpy.plan.volumes.affinity import (
     stays_at_one,
     stays_local,
 )
-from swarmpy.plan.volumes.mounts import node_name
-from swarmpy.plan.volumes.shared import current_copies, is_database
+from swarmpy.plan.volumes.shared import is_database
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
@@ -66,7 +65,7 @@ def sharing_warnings(state: ClusterState, old: Service | None, new: Service) -> 
     for item in new.shared_volumes:
         if item.reason == "replicas" and item.name not in known:
             yield f"the replicas share volume {item.name}, so all tasks that mount it run on one node"
-    yield from _obstacles(state, new)
+    yield from _excess_replicas(state, new)
     if old is not None and stays_at_one(old) and protects_data(state, old):
         return  # single_writer.py refuses that, or warns
     for name in sorted(_separate_volumes(state, new) - (_separate_volumes(state, old) if old else set())):
@@ -79,9 +78,7 @@ def sharing_warnings(state: ClusterState, old: Service | None, new: Service) -> 
 def _separate_volumes(state: ClusterState, service: Service) -> set[str]:
     """Return the volumes of which each node gets its own copy, although no setting asks for that."""
     spec = service.view
-    strength = affinity_of(state, service)
-    is_default = strength == AUTO or (strength == PREFERRED and spec.routes and LABEL not in spec.labels)
-    if not is_default or spec.mode.api_name != "replicated" or stays_at_one(service):
+    if affinity_of(state, service) != AUTO or spec.mode.api_name != "replicated" or stays_at_one(service):
         return set()
     if spreads_on_purpose(service.view) and not spec.routes:
         return set()
@@ -96,22 +93,12 @@ def _separate_volumes(state: ClusterState, service: Service) -> set[str]:
     return {one.name for one in local if one.writable}
 
 
-def _obstacles(state: ClusterState, new: Service) -> Iterator[str]:
-    mounted = inference.common_volumes(state, new)
-    if not mounted and affinity_of(state, new) == SHARED:
-        yield "the affinity shared has no effect, because the tasks mount no volume under a common name"
-    names = sorted(name for name in new.shared_names & mounted.keys() if stays_local(state, mounted[name]))
-    if new.view.mode.api_name != "replicated":
+def _excess_replicas(state: ClusterState, new: Service) -> Iterator[str]:
+    limit = new.view.task_template.placement.max_replicas
+    if new.view.mode.api_name != "replicated" or not 0 < limit < new.view.replicas:
         return
-    for name in names:
-        copies = current_copies(state, name)
-        if len(copies) > 1:
-            nodes = listed(node_name(state, item.node_id) for item in copies)
-            yield (
-                f"volume {name} has diverged copies on nodes {nodes}, and each replica keeps its own until "
-                f"you choose one with 'swarmpy volume use --node NODE {name}'; nothing is merged"
-            )
-    if names and 0 < (limit := new.view.task_template.placement.max_replicas) < new.view.replicas:
+    mounted = inference.common_volumes(state, new)
+    if names := [name for name in new.shared_names & mounted.keys() if stays_local(state, mounted[name])]:
         yield (
             f"only {limit} of {new.view.replicas} replicas can run, because all belong on the node of the "
             f"shared volume {listed(names)}: remove the limit of replicas per node"

@@ -6,10 +6,9 @@ Driver options can contain passwords, so no warning shows their values.
 from collections.abc import Iterator
 from itertools import chain, count, islice
 
-from swarmpy.model.labels.volumes import LABEL, NONE, PREFERRED
+from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
-from swarmpy.plan import constraints
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import is_dirty, new_task, spec_parts
 from swarmpy.plan.scheduler.volumes import NO_ROOM, obstacle_at_home
@@ -39,8 +38,6 @@ def volume_warnings(state: ClusterState, old: Service | None, new: Service) -> l
     if not any(service and service.view.task_template.container.mounts for service in (old, new)):
         return []
     return [
-        *_anonymous(state, old, new),
-        *_unpinned(state, old, new),
         *islice(_parted_from_data(state, new), MAX_LISTED),
         *_shared_in_update(state, old, new),
         *_conflicts(state, old, new),
@@ -55,27 +52,6 @@ def definition_conflicts(state: ClusterState, service: Service) -> list[str]:
 def _requested(service: Service | None) -> list[NamedVolume]:
     mounts = volume_mounts(spec_parts(service.spec)[0]) if service is not None else ()
     return [requested_volume(mount) for mount in mounts]
-
-
-def _local_names(service: Service | None) -> list[str]:
-    return sorted({volume.name for volume in _requested(service) if is_local(volume)})
-
-
-def _unpinned(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
-    """Name the flag once, when a single replica that could move gets its first local volume."""
-    names = _local_names(new)
-    mode = mode_of(new)
-    if not names or _local_names(old) or not mode.rolling or mode.replicas(new) != 1:
-        return
-    if LABEL in new.view.labels or affinity.affinity_of(state, new) != PREFERRED:
-        return
-    expressions = new.view.task_template.placement.constraints
-    if not expressions or sum(constraints.node_matches(expressions, node) for node in state.nodes) > 1:
-        yield (
-            f"volume {', '.join(names)} is local to a node: if that node is down or drained, the task starts "
-            "elsewhere, on an empty volume or an older copy; to make it wait, use --volume-affinity auto "
-            f"(label {LABEL})"
-        )
 
 
 def _parted_from_data(state: ClusterState, new: Service) -> Iterator[str]:
@@ -150,32 +126,6 @@ def _shared_in_update(state: ClusterState, old: Service | None, new: Service) ->
         )
 
 
-def _replaced_tasks(state: ClusterState, new: Service) -> list[Task]:
-    live = (task for task in state.tasks_of(new.id) if task.desired <= TaskState.RUNNING and task.node_id)
-    return [task for task in live if is_dirty(new, task, state.nodes.get(task.node_id))]
-
-
-def _anonymous(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
-    """Say once that anonymous volumes are kept, or before each update that they are not."""
-    if new.view.is_job or affinity.affinity_of(state, new) == NONE:
-        return
-    mounts = (mount for task in _replaced_tasks(state, new) for mount in task.view.container.mounts)
-    if lost := {mount.target for mount in mounts if data.needs_name(mount)}:
-        yield (
-            f"the data in the anonymous volume at {listed(lost)} is lost when its task is replaced: to keep "
-            "data across updates, name the volume or use --volume-affinity auto"
-        )
-    before = {mount.target for mount in old.view.task_template.container.mounts} if old else set()
-    added = {
-        item.target for item in filter(data.needs_name, new.view.task_template.container.mounts)
-    } - before
-    if added and affinity.is_automatic(state, new):
-        yield (
-            f"each replica gets an anonymous volume at {listed(added)}, which is kept under the name of this "
-            "service and ties it to its node: for scratch space, use a tmpfs or --volume-affinity none"
-        )
-
-
 def _difference(one: NamedVolume, other: NamedVolume | Volume) -> str:
     if one.driver != other.driver:
         return f"driver {other.driver}"
@@ -190,37 +140,11 @@ def _conflicts(state: ClusterState, old: Service | None, new: Service) -> Iterat
     for volume in _requested(new):
         if difference := _difference(wanted.setdefault(volume.name, volume), volume):
             yield f"volume {volume.name} is mounted again with {difference}, which is ignored: use two names"
-    on_nodes = _conflicts_on_nodes(state, old, new)
-    for (name, difference), node_ids in sorted(on_nodes.items()):
+    for (name, difference), node_ids in sorted(_conflicts_on_nodes(state, old, new).items()):
         yield (
             f"volume {name} already exists with {difference} on node "
             f"{listed(node_name(state, key) for key in node_ids)}, and stays as it is there, while "
             "other nodes use the new definition: use the definition that it has there, or a new name"
-        )
-    if not on_nodes:
-        for volume in _requested(old):
-            difference = _difference(wanted.get(volume.name, volume), volume)
-            if difference and not definitions.is_recreated(volume, wanted[volume.name]):
-                yield (
-                    f"volume {volume.name} had {difference} before, and nodes that already have it keep that "
-                    "definition: use a new volume name"
-                )
-    yield from _conflicts_with_services(state, new)
-
-
-def _conflicts_with_services(state: ClusterState, new: Service) -> Iterator[str]:
-    wanted = task_volumes(state, _sample(state, new, 1), "", new)
-    found: dict[tuple[str, str], set[str]] = {}
-    for other in state.services.rows.values():
-        if other.id == new.id or not _requested(other):
-            continue
-        for name, volume in task_volumes(state, _sample(state, other, 1), "").items():
-            if name in wanted and (difference := _difference(wanted[name], volume)):
-                found.setdefault((name, difference), set()).add(other.name)
-    for (name, difference), services in sorted(found.items()):
-        yield (
-            f"service {listed(services)} mounts volume {name} with {difference}, and on each node the first "
-            "task decides what the volume is: use the same definition, or another name"
         )
 
 

@@ -19,7 +19,7 @@ from swarmpy.model.objects import Network, Service, Task
 from swarmpy.model.specs import NetworkSpec, network_view, service_view
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volume_lifecycle.image_volumes import unkept_data
-from swarmpy.plan.volumes.mounts import is_disposable, node_name
+from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.changes import Delete
 
 
@@ -82,13 +82,9 @@ def _check_removable(draft: Draft, service: Service) -> None:
     for task in draft.state.tasks_of(service.id):
         node = node_name(draft.state, task.node_id)
         problem = ""
-        mounts = task.view.container.mounts
-        kept = (mount for mount in mounts if not is_disposable(mount))
-        declared = [mount.target for mount in kept if mount.type in ("", "volume") and not mount.source]
-        from_image = sorted(unkept_data(draft.state, task))
         if _is_stranded(draft, task):
             problem = f"node {node} is down and may still run its task; bring the node back, or remove it"
-        elif task.status.container_id and (paths := [*declared, *from_image]):
+        elif task.status.container_id and (paths := sorted(unkept_data(draft.state, task))):
             problem = (
                 f"that would delete its anonymous volume at {paths[0]} on node {node}; save what you need "
                 f"from it, run 'swarmpy service rm {service.name}', and deploy again"

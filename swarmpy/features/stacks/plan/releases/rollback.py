@@ -26,7 +26,6 @@ from swarmpy.plan.releases import history, specs
 from swarmpy.plan.releases.data import is_unscheduled_job
 from swarmpy.plan.settings.specs import comparable, without_settings
 from swarmpy.plan.volume_lifecycle.image_volumes import unkept_data
-from swarmpy.plan.volumes.mounts import is_disposable
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -249,8 +248,6 @@ def _auth(state: ClusterState, kept: ReleaseSpec) -> str:
 
 def _remove(draft: Draft, service: Service, *, run_jobs: bool) -> None:
     """Remove a service that was added later, unless that would delete data or interrupt a migration."""
-    mounts = [mount for mount in service.view.task_template.container.mounts if not is_disposable(mount)]
-    anonymous = any(mount.type in ("", "volume") and not mount.source for mount in mounts)
     if is_unscheduled_job(service.view) and not run_jobs:
         note = "the job was added later, and is left as it is"
         draft.add(Step("service", service.name, "keep", service.id, notes=(note,)))
@@ -260,7 +257,7 @@ def _remove(draft: Draft, service: Service, *, run_jobs: bool) -> None:
             f"'swarmpy service rm {service.name}' removes it"
         )
         draft.add(Step("service", service.name, "leave", service.id, remaining=(message,)))
-    elif anonymous or any(unkept_data(draft.state, task) for task in draft.state.tasks_of(service.id)):
+    elif any(unkept_data(draft.state, task) for task in draft.state.tasks_of(service.id)):
         message = (
             "was added later and keeps running, because its anonymous volume would be deleted: "
             f"'swarmpy service rm {service.name}' removes both"
