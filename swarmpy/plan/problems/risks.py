@@ -10,13 +10,15 @@ from swarmpy.plan.allocator import addresses, pools
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.network.tables import cluster_wide_networks
 from swarmpy.plan.orchestrator import image_checks
+from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.problem_types import Facts, Problem, Severity, Source
 from swarmpy.plan.problems.nodes import managers_of
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volume_lifecycle.divergence import Divergence, divergences
 from swarmpy.plan.volume_lifecycle.inference import common_volumes
-from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data, shared_by, stays_at_one
-from swarmpy.plan.volumes.mounts import is_local, node_name, requested_volume
+from swarmpy.plan.volumes import data
+from swarmpy.plan.volumes.affinity import affinity_of, protects_data, shared_by, stays_at_one
+from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.shared import followed_volumes
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
@@ -94,17 +96,9 @@ def unsafe_affinity(facts: Facts) -> Iterator[Problem]:
     for service in facts.state.services:
         if protects_data(facts.state, service) or service.view.mode.api_name.startswith("global"):
             continue
-        names = [
-            mount.source
-            for mount in service.view.task_template.container.mounts
-            if mount.type in ("", "volume")
-            and mount.source
-            and not mount.read_only
-            and is_local(requested_volume(mount))
-            and all(map(is_local, facts.state.volumes_named(mount.source)))
-            and (has_one_replica(service) or "{{" in mount.source)
-        ]
-        if names:
+        task = new_task(facts.state.at, facts.state, service, 1, origin="volume")
+        own = (one for one in data.classify(facts.state, task) if one.is_local_volume and one.is_only_writer)
+        if names := [one.source for one in own if one.holds_data]:
             affinity = affinity_of(facts.state, service)
             detail = f"with the affinity {affinity}, it can start on an empty or old copy of {listed(names)}"
             fix = f"run 'swarmpy service update --volume-affinity auto {service.name}'"

@@ -161,6 +161,7 @@ def test_a_route_that_cannot_get_a_certificate():
         (stateful(affinity="preferred"), "volume-affinity", True),
         (stateful(replicas=2, affinity="none", mounts=[mount("d{{.Task.Slot}}")]), "volume-affinity", True),
         (stateful(affinity="none", mounts=[mount(type="nfs")]), "volume-affinity", False),
+        (stateful(affinity="none", mounts=[mount() | {"Target": "/var/log/app"}]), "volume-affinity", False),
         (stateful(), "volume-affinity", False),
         (spec("web", 2, template={"Placement": {"Constraints": ["node.hostname==w1"]}}), "placement", True),
         (spec("web", 2), "placement", False),
