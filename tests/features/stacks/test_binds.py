@@ -11,7 +11,6 @@ from swarmpy.features.stacks.plan import access
 from swarmpy.features.stacks.plan.deploy import Bind, Stack, StackError
 from swarmpy.model.bundles import Entry
 from swarmpy.model.commands import RemoveService
-from swarmpy.model.labels import compose
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import StackGrants
 from swarmpy.model.status_text import MISSING_SOURCE
@@ -117,9 +116,8 @@ def test_volume_that_is_bound_to_a_folder_runs_where_that_has_data(replicas):
     assert stage.nodes_of("app") == ["w2"] * replicas
 
 
-def replicas(count, affinity="auto", **fields):
-    labels = {compose.LABEL: "true", "io.swarmpy.volume-affinity": affinity}
-    return service("app", count, mounts=[bind()], labels=labels, **fields)
+def replicas(count, affinity="auto"):
+    return service("app", count, mounts=[bind()], labels={"io.swarmpy.volume-affinity": affinity})
 
 
 @pytest.mark.parametrize("first", [1, 3])

@@ -14,7 +14,7 @@ from typing import NoReturn
 from swarmpy.features.stacks.plan.deploy.model import Bind, OptionalKeys, StackError, Survey
 from swarmpy.model import storage
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.labels.compose import is_from_compose
+from swarmpy.model.labels import compose
 from swarmpy.model.labels.volumes import AUTO, NONE, SHARED
 from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
 from swarmpy.model.lifecycle import TERMINAL, TaskState
@@ -127,7 +127,7 @@ class ServiceBinds:
         paths = {mount.source for mount in self.mounts if self._holds_data(mount)}
         nodes = {task.slot: task.node_id for task in self._tasks if paths & _sources(task.view.container)}
         shares = self._affinity in (AUTO, SHARED) and not affinity.spreads_on_purpose(spec)
-        return shares and is_from_compose(spec.labels) and len(set(nodes.values())) <= 1
+        return shares and spec.labels.get(compose.LABEL) != "false" and len(set(nodes.values())) <= 1
 
     def precedence(self) -> tuple[bool, bool, int, str]:
         """Return a sort key by which the service with the least choice decides where a shared path is."""
