@@ -288,6 +288,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     shrinks: tuple[Shrink, ...] = ()
     """Each manifest repeats them for a month, so that retention finds them in the newest one's tags."""
     scheduled: bool = False
+    whole_stacks: tuple[str, ...] = ()
+    """If it is partial only because it skipped some volumes, the stacks for which it is complete."""
 
     @property
     def restic_ids(self) -> tuple[str, ...]:
@@ -325,4 +327,5 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
         started = f"started={self.started_at // SECOND}"
         parts = (one.part.tag for one in self.volumes)
         shrinks = (f"shrank={one.restic_id[:SHORT_ID_LENGTH]}:{one.snapshot_id}" for one in self.shrinks)
-        return (*tags_of(MANIFEST, self.id), *summary, started, *scope, *uses, *parts, *shrinks)
+        whole = (f"whole={stack}" for stack in self.whole_stacks)
+        return (*tags_of(MANIFEST, self.id), *summary, started, *scope, *uses, *parts, *shrinks, *whole)

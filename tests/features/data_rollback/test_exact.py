@@ -20,7 +20,7 @@ async def take(cluster, text, monkeypatch=None, without=()):
 
     def postponing(*arguments, **options):
         chosen = select(*arguments, **options)
-        selection.postpone(chosen, {key for key in chosen.volumes if key[0] in without}, set())
+        selection.postpone(chosen, {key: 3600 * 10**9 for key in chosen.volumes if key[0] in without}, set())
         return chosen
 
     with monkeypatch.context() as patch:

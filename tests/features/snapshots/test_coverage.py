@@ -196,6 +196,26 @@ def test_a_folder_with_a_template_is_lacking_unless_it_is_called_scratch(cluster
     assert cluster.snapshot().state == "complete"
 
 
+def test_a_folder_with_a_template_is_lacking_also_while_its_task_is_not_healthy(cluster):
+    cluster.deploy(stateful(mounts=[BIND | {"Source": "/srv/{{.Task.Slot}}"}]))
+    (task,) = cluster.slots()
+    status = replace(task.status, state=TaskState.STARTING)
+    cluster.put(Put(replace(task, status=status)))
+    assert [error.partition(" on ")[0] for error in cluster.snapshot().errors] == ["volume db:/media"]
+
+
+@pytest.mark.parametrize("with_data", [0, 1])
+def test_an_image_volume_is_lacking_if_any_replica_on_the_node_has_data_in_it(cluster, with_data):
+    placement = {"Placement": {"Constraints": ["node.hostname==w1"]}}
+    cluster.deploy(stateful("db", 2, mounts=[BIND | {"ReadOnly": True}], affinity="none", template=placement))
+    for number, task in enumerate(cluster.slots()):
+        empty = () if number == with_data else ("/state",)
+        cluster.put(
+            Put(replace(task, status=replace(task.status, image_volumes=("/state",), empty_volumes=empty)))
+        )
+    assert {name for name, _ in selection.select(cluster.state, cluster.settings, {}).errors} == {"db:/state"}
+
+
 def test_an_image_volume_that_no_task_keeps_is_lacking_once_it_has_data(cluster):
     cluster.deploy(stateful(mounts=[BIND | {"ReadOnly": True}], affinity="none"))
     for task in cluster.state.tasks:
@@ -216,17 +236,18 @@ def test_the_snapshot_before_a_release_lacks_what_it_does_not_try(cluster):
     assert ("lost" in warning, failures(run)) == (True, {}), "it holds no release up"
 
 
-@pytest.mark.parametrize("is_resting", [False, True])
-def test_a_skipped_volume_makes_a_snapshot_partial_unless_it_keeps_its_schedule(cluster, is_resting):
+@pytest.mark.parametrize(("rest", "reason"), [(None, "another snapshot"), (0, "was not due"), (HOUR, "")])
+def test_a_skipped_volume_makes_a_snapshot_partial_unless_it_is_costly(cluster, rest, reason):
     cluster.configure("/mnt/backup")
     cluster.deploy(stateful())
     key = "data", cluster.slots()[0].node_id
     found = selection.select(cluster.state, cluster.settings, {key[1]: [DATA]})
-    selection.postpone(found, {key} if is_resting else set(), {key})
+    selection.postpone(found, {} if rest is None else {key: rest}, {key})
     run = Snapshot(id="s", scheduled=True, started_at=cluster.now)
     manifest, run = conclude(cluster.now, cluster.state, run, Results(found), None, [])
     cluster.put(Put(replace(run, restic_id="manifest")))
-    assert (run.state == "complete", "complete" in manifest.tags, not run.skipped) == (is_resting,) * 3
+    assert (run.state == "complete", "complete" in manifest.tags, not run.skipped) == (not reason,) * 3
+    assert reason in "".join(run.skipped)
     assert cluster.reports() == ([], [])
 
 

@@ -6,20 +6,24 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.snapshots.api import render
 from swarmpy.features.snapshots.api.lost_node import NodeRestore
 from swarmpy.features.snapshots.api.moments import Finder
 from swarmpy.features.snapshots.plan import files, moments, schedule, selection
+from swarmpy.features.snapshots.plan.manifest import Results, conclude
 from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.snapshots import COMMAND_LABEL
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings, User, VolumeSnapshot, VolumeUser
-from swarmpy.model.snapshots import Manifest, SavedVolume
+from swarmpy.model.snapshots import Manifest, ResticSnapshot, SavedVolume
+from swarmpy.model.streams.snapshots import Outcome
+from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.problem_types import HOUR
 from swarmpy.plan.volumes import recovery
 from swarmpy.plan.volumes.mounts import record_of
-from swarmpy.state.changes import Put
+from swarmpy.state.changes import Delete, Put
 from tests.plan.harness import SECOND
 from tests.plan.volumes.harness import VolumeHarness, stateful
 
@@ -90,6 +94,49 @@ def test_a_volume_that_is_due_takes_along_those_of_its_stack_that_cost_no_more(s
     sites.add("shop_new")
     sites.now = sites.state.snapshots["s"].volumes[0].taken_at
     assert resting() == {"shop_media", "blog_db"}
+
+
+@pytest.mark.parametrize(("kind", "source"), [("bind", "/srv/files"), ("volume", "shop_files")])
+def test_data_without_a_record_is_taken_and_frozen_with_its_stack(sites, kind, source):
+    sites.add("shop_db")
+    sites.add("blog_db")
+    sites.add("shop_web", {"Type": kind, "Source": source, "Target": "/data"})
+    sites.record(shop_db=1, blog_db=1)
+    never_healthy = [
+        *(Delete("bind-source", one.id, "") for one in sites.state.bind_sources),
+        *(Delete("volume", one.id, "") for one in sites.state.volumes_named(source)),
+        *(Put(replace(task, volumes_recorded=False)) for task in sites.slots("shop_web")),
+    ]
+    state = sites.state.with_changes(never_healthy)
+    assert {name for name, _ in schedule.recent(sites.now, state, sites.settings)} == {"blog_db"}
+    groups = [{"node-w1": (name,)} for name in (source, "shop_db")]
+    assert selection.by_stack(state, groups) == [groups]
+
+
+@pytest.mark.parametrize(
+    ("errors", "state"), [((), "complete"), (("the cluster state: no room",), "partial")]
+)
+def test_the_extra_snapshot_for_a_new_stack_is_complete_only_in_its_own_listing(sites, errors, state):
+    sites.add("blog_db")
+    sites.record(blog_db=1)
+    sites.add("shop_db")
+    key = "shop_db", "node-w1"
+    listing = [LocalVolume(name="blog_db"), LocalVolume(name="shop_db")]
+    results = Results(selection.select(sites.state, sites.settings, {"node-w1": listing}), errors=[*errors])
+    selection.postpone(results.selection, schedule.recent(sites.now, sites.state, sites.settings), set())
+    results.outcomes[key] = Outcome(name="shop_db", restic_id="part")
+    results.instants[key] = sites.now
+    tags = "volume", "volume=shop_db", "node=node-w1"
+    part = ResticSnapshot(id="part", time=sites.now, host="h", tags=tags, directory="shop_db")
+    run = Snapshot(id="extra", scheduled=True, started_at=sites.now + SECOND)
+    written, run = conclude(sites.now, sites.state, run, results, None, [part])
+    found = [part, ResticSnapshot(id="m", time=sites.now, host="h", tags=written.tags)]
+    recorded = sites.state.with_changes([Put(replace(run, restic_id="m"))])
+    for view in (recorded, sites.state):  # the cluster state keeps only the latest runs
+        listed = {one: render.listing(view, found, Access(view, None), one) for one in ("", "shop", "blog")}
+        states = {stack: [one["state"] for one in items] for stack, items in listed.items()}
+        assert states == {"": ["partial"], "shop": [state], "blog": []}
+        assert errors or not listed["shop"][0]["errors"]
 
 
 @pytest.mark.parametrize(

@@ -105,6 +105,10 @@ def listing(
     if found is not None:
         runs = {key: item for key, item in runs.items() if not item.restic_id or key in stored}
         runs |= {key: _from_tags(key, item) for key, item in stored.items() if key not in runs}
+        whole = (key for key, item in stored.items() if key in runs and stack in item.values("whole"))
+        runs |= {
+            key: replace(runs[key], state="complete", skipped=()) for key in whole if runs[key].restic_id
+        }
         remains = (retention.remains(item, stored.get(key), gone) for key, item in runs.items())
         runs = {item.id: item for item in remains if item is not None}
     ordered = sorted(runs.values(), key=lambda one: one.started_at or one.requested_at)

@@ -64,13 +64,20 @@ def _excluded_by_mounts(state: ClusterState) -> set[str]:
 
 
 def unnamed_data(state: ClusterState, mounted: Mapping[Key, list[uses.Use]]) -> Iterator[Key]:
-    """Yield the mounts in which a running task has data, and that have no lasting name."""
-    for key, ((task, mount), *_) in mounted.items():
-        service = state.services[task.service_id]
-        is_serving = task.desired is task.status.state is TaskState.RUNNING and not task.job
-        is_unnamed = not mount.source and (mount.kind == "bind" or not protects_data(state, service))
-        if is_serving and is_unnamed and mount.holds_data and not _is_preview(state, service):
+    """Yield the mounts in which a task has data, and that have no lasting name."""
+    for key, own in mounted.items():
+        if any(_is_unnamed_data(state, use) for use in own):
             yield key
+
+
+def _is_unnamed_data(state: ClusterState, use: uses.Use) -> bool:
+    """A folder outlasts its task. A volume that is new for each task counts only while the task serves."""
+    task, mount = use
+    service = state.services[task.service_id]
+    if mount.source or not mount.holds_data or _is_preview(state, service):
+        return False
+    is_serving = task.desired is task.status.state is TaskState.RUNNING and not task.job
+    return mount.kind == "bind" or (is_serving and not protects_data(state, service))
 
 
 def recorded_data(state: ClusterState) -> list[Volume]:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from swarmpy import __version__
 from swarmpy.features.snapshots.plan.owners import Owners
 from swarmpy.features.snapshots.plan.retention import shrinks
-from swarmpy.features.snapshots.plan.schedule import cost_of, settings_of
+from swarmpy.features.snapshots.plan.schedule import cost_of, settings_of, stacks_by_data
 from swarmpy.features.snapshots.plan.selection import Selection
 from swarmpy.model.objects import Snapshot, VolumeSnapshot
 from swarmpy.model.snapshots import (
@@ -31,6 +31,7 @@ MAX_ERRORS = 20
 """How many errors a `Snapshot` object keeps. Those of volumes are also in its `volumes`."""
 MAX_FINGERPRINT_LENGTH = 128
 SKIPPED = "it was skipped, because another snapshot or a rollback was using it"
+NOT_DUE = "it was not due, because an earlier snapshot has stored it since the last scheduled time"
 NOT_SHARED = (
     "what the node stored is not in the repository as the leader sees it: the location must be the same "
     "storage on every node"
@@ -76,9 +77,8 @@ def conclude(
     entries = {(one.name, one.node_id): one for one in kept if not _has_moved(state, one, fresh)} | fresh
     cluster = results.cluster or (previous.cluster if previous else None)
     messages = [*results.errors, *_describe(state, errors)]
-    skipped = _describe(
-        state, dict.fromkeys(results.selection.postponed - results.selection.resting, SKIPPED)
-    )
+    lacking = _skipped(results.selection)
+    skipped = _describe(state, lacking)
     manifest = Manifest(
         id=run.id,
         cluster_id=state.cluster.id,
@@ -88,6 +88,7 @@ def conclude(
         cluster=cluster,
         volumes=tuple(entry for _, entry in sorted(entries.items())),
         errors=(*messages, *skipped),
+        whole_stacks=_whole_stacks(state, fresh, lacking) if lacking and not messages else (),
         scope=run.scope,
         scheduled=run.scheduled,
         shrinks=shrinks(now, state, previous, fresh),
@@ -104,6 +105,18 @@ def conclude(
         volumes=tuple(_status(state, key, entries.get(key), results, errors.get(key, "")) for key in keys),
         retention="pending",
     )
+
+
+def _skipped(selection: Selection) -> dict[Key, str]:
+    """Return why the snapshot has passed over each volume, except a costly one between its turns."""
+    lacking = (key for key in selection.postponed if not selection.resting.get(key))
+    return {key: NOT_DUE if key in selection.resting else SKIPPED for key in lacking}
+
+
+def _whole_stacks(state: ClusterState, stored: Iterable[Key], lacking: Iterable[Key]) -> tuple[str, ...]:
+    using = stacks_by_data(state)
+    found = {stack for key in stored for stack in using.get(key, ())}
+    return tuple(sorted(found - {stack for key in lacking for stack in using.get(key, ())}))
 
 
 def _fresh_entries(

@@ -13,7 +13,7 @@ from swarmpy.plan.problem_types import HOUR, MINUTE
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volumes import folders
 from swarmpy.plan.volumes.mounts import record_of
-from swarmpy.plan.volumes.saved import Key, history, latest_stored, volume_entries
+from swarmpy.plan.volumes.saved import Key, data_of, history, latest_stored, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.features.snapshots.plan.exclusion import excluded_names, recorded_data
 
@@ -136,8 +136,16 @@ def stack_using(state: ClusterState, key: Key) -> str:
     return max(map(stack_of, filter(None, services)), default="")
 
 
-def recent(now: int, state: ClusterState, settings: SnapshotSettings) -> set[Key]:
-    """Return the volumes that a scheduled snapshot need not read yet.
+def stacks_by_data(state: ClusterState) -> dict[Key, set[str]]:
+    """Return the stacks that use each volume and folder with data, also one that has no record."""
+    stacks = {service.name: stack for service in state.services if (stack := stack_of(service))}
+    users = data_of(state, stacks.keys())
+    return {key: {stacks[name] for name in names & stacks.keys()} for key, names in users.items()}
+
+
+def recent(now: int, state: ClusterState, settings: SnapshotSettings) -> dict[Key, int]:
+    """Return the volumes that a scheduled snapshot need not read yet, with their `rests`. That is 0 unless
+    the volume is costly: only a snapshot between the scheduled times leaves any other out.
 
     A volume that is due takes along those of its stack that rest no longer than it does. Each snapshot of a
     stack's costliest volume thus has the whole stack.
@@ -149,11 +157,16 @@ def recent(now: int, state: ClusterState, settings: SnapshotSettings) -> set[Key
         for key, rest in good.items()
         if 0 < entries[key].taken_at <= now < next_after(settings, entries[key].taken_at + rest)
     }
+    stacks = stacks_by_data(state)
     longest: dict[str, int] = {}
     for key in data_times(state, settings).keys() - resting:
-        if stack := stack_using(state, key):
+        for stack in stacks.get(key, ()):
             longest[stack] = max(longest.get(stack, 0), good.get(key, 0))
-    return {key for key in resting if good[key] > longest.get(stack_using(state, key), -1)}
+    return {
+        key: good[key]
+        for key in resting
+        if all(good[key] > longest.get(stack, -1) for stack in stacks.get(key, ()))
+    }
 
 
 def overdue_at(settings: SnapshotSettings, last_good: int) -> int:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan.exclusion import excluded_names, made_up_names, unnamed_data
-from swarmpy.features.snapshots.plan.schedule import is_unasked, stack_using
+from swarmpy.features.snapshots.plan.schedule import is_unasked, stacks_by_data
 from swarmpy.model import storage
 from swarmpy.model.labels.snapshots import COMMAND_LABEL, is_excluded, matches
 from swarmpy.model.lifecycle import TaskState, holds_resources
@@ -58,8 +58,8 @@ class Selection:
     """The bytes of volumes that are not stored, as far as they were measured."""
     postponed: set[Key] = field(default_factory=set)
     """The volumes that wait for the next scheduled snapshot, mostly because their last is recent enough."""
-    resting: set[Key] = field(default_factory=set)
-    """Those of `postponed` that keep their own schedule. Without any other, a snapshot is not complete."""
+    resting: Mapping[Key, int] = field(default_factory=dict)
+    """The volumes that are not due, with their rests. A complete snapshot may lack those that have one."""
     groups: list[Group] = field(default_factory=list)
 
 
@@ -293,8 +293,9 @@ def by_stack(state: ClusterState, groups: Iterable[Group]) -> list[list[Group]]:
     """
     alone = []
     stacks = defaultdict[str, list[list[Group]]](list)
+    using = stacks_by_data(state)
     for group in groups:
-        stack = max(stack_using(state, key) for key in keys_of(group))
+        stack = max((stack for key in keys_of(group) for stack in using.get(key, ())), default="")
         if not stack or any(needing_command(state, key).intersection(names) for key, names in group.items()):
             alone.append([group])
             continue
@@ -313,10 +314,11 @@ def users_of(state: ClusterState, keys: Iterable[Key]) -> set[str]:
     return {user.service for record in records for user in record.users}
 
 
-def postpone(selection: Selection, resting: set[Key], busy: Set[Key]) -> None:
+def postpone(selection: Selection, resting: Mapping[Key, int], busy: Set[Key]) -> None:
     """Take out the groups that have only volumes that are `resting`, or that another snapshot is reading."""
     selection.resting = resting
-    for group in [one for one in selection.groups if resting | busy >= set(keys_of(one))]:
+    skipped = {*resting, *busy}
+    for group in [one for one in selection.groups if skipped.issuperset(keys_of(one))]:
         selection.groups.remove(group)
         selection.postponed.update(keys_of(group))
     selection.volumes = {key: one for key, one in selection.volumes.items() if key not in selection.postponed}
