@@ -106,23 +106,23 @@ def is_scratch_path(state: ClusterState, service: str, path: str) -> bool:
 def is_scratch_volume(state: ClusterState, task: Task, path: str) -> bool:
     """Return whether the task can start without its image's `VOLUME` at `path`: it is scratch, or unwritten.
 
-    The node's last report tells the latter, unless the task runs on without its daemon. A known database may
-    save long after it has taken the data, so there the report counts only if another mount is for the data.
+    The node's last report tells the latter. A task may write while its daemon is away, and a known database
+    may save long after it has taken the data. So there the report counts only if another mount is for data.
     """
     if is_scratch_path(state, task.service_name, path):
         return True
-    container = task.view.container
-    declared = (one for one in container.mounts if _may_be_data(one) and not is_from_image(one))
-    if databases.of_image(repository_of(container.image)) and all(
-        is_chosen(state, SCRATCH, task.service_name, posixpath.normpath(one.target)) for one in declared
-    ):
-        return False
     last = task
     if task.status.state < TaskState.STARTING:
         earlier = (item for item in state.tasks_of(task.service_id) if item.slot_key == task.slot_key)
         started = (item for item in earlier if item.node_id and item.status.state >= TaskState.STARTING)
         last = max(started, key=attrgetter("created_at", "id"), default=task)
-    return path in last.status.empty_volumes and not lacks_only_daemon(state.nodes.get(last.node_id))
+    container = task.view.container
+    declared = (one for one in container.mounts if _may_be_data(one) and not is_from_image(one))
+    is_away = lacks_only_daemon(state.nodes.get(last.node_id))
+    may_be_stale = is_away or databases.of_image(repository_of(container.image))
+    if may_be_stale and all(is_scratch_path(state, task.service_name, one.target) for one in declared):
+        return False
+    return path in last.status.empty_volumes
 
 
 def _may_be_data(mount: Mount) -> bool:

@@ -129,8 +129,7 @@ class Owner:
         delegated, own = self.shops
         await run(OWNER, f"swarmpy notify add {RECEIVER}")
         binds = "".join(f" bind={path}" for path in delegated.folders.values())
-        pinned = " managers" if binds else ""  # a new folder goes to the manager
-        await run(OWNER, f"swarmpy grant add acme host=acme.test{binds}{pinned}")
+        await run(OWNER, f"swarmpy grant add acme host=acme.test{binds}")
         if self._rng.random() < 0.3:
             volume = next(one for one in own.volumes if one not in own.folders)
             await run(OWNER, f"swarmpy volume import --node m1 {volume} -", self._new_archive(own))

@@ -186,9 +186,11 @@ def test_no_task_waits_for_scratch_files(kind, answers):
     assert (len(h.where()), home in h.where()) == (count, False)
 
 
-@pytest.mark.parametrize("options", [{}, START_FIRST])
-def test_an_empty_volume_is_waited_for_only_while_its_task_may_write_unreported(options):
-    h, home = started(spec("db", **options), path="/data", empty=True)
+@pytest.mark.parametrize(
+    "text", [spec("db"), spec("db", **START_FIRST), stateful(mounts=[mount() | {"Target": "/var/log/app"}])]
+)
+def test_an_empty_volume_is_waited_for_only_while_its_task_may_write_unreported(text):
+    h, home = started(text, path="/data", empty=True)
     [task] = h.slots()
     lose(h, home, answers=True)
     assert h.where() == []
@@ -209,8 +211,12 @@ def test_an_empty_volume_counts_once_it_is_written_to():
 
 def test_a_databases_second_volume_counts_only_if_it_is_written_to():
     h, _ = started(stateful(image="mongo"), path="/data/configdb", empty=True)
-    kinds = [(item.kind, item.holds_data) for item in data.classify(h.state, h.slots()[0])]
-    assert kinds == [("volume", True), ("image", False)]
+    [task] = h.slots()
+    running = h.state
+    lose(h, h.where()[0], answers=True)  # a replicated volume fails over then
+    for state in (running, h.state):
+        kinds = [(item.kind, item.holds_data) for item in data.classify(state, task)]
+        assert kinds == [("volume", True), ("image", False)]
 
 
 def test_a_volume_whose_name_the_node_has_not_reported_is_waited_for():
