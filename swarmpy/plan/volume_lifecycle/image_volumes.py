@@ -52,7 +52,8 @@ def update_warnings(state: ClusterState, old: Service | None, new: Service) -> I
         successor = new_task(state.at, state, new, task.slot_key, origin="volume")
         if new.update_order == "start-first":
             successor = beside_predecessor(state, new, task, successor) or successor
-        if lost := lost | (paths - mounted_paths(successor.template)):
+        lost |= paths - mounted_paths(successor.template)
+        if lost:
             yield (
                 f"the new tasks start without the data in {listed(lost)}, whose volume has no name in the "
                 "spec: to keep data there across updates, mount a named volume, or use stop-first and the "
