@@ -6,6 +6,7 @@ plan/volumes/data.py classifies a task's mounts with them. They are here because
 import posixpath
 import re
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
 
 from swarmpy.model import databases
 
@@ -61,6 +62,7 @@ def is_data_directory(target: str) -> bool:
     return _is_under(target, databases.DATA_DIRECTORIES)
 
 
+@lru_cache(maxsize=4096)
 def is_system_path(source: str) -> bool:
     """Return whether a bind source belongs to each node's own system. Many are mounted without `:ro`."""
     return posixpath.normpath(source) in _HOST_PATHS or _is_under(source, _HOST_TREES)
@@ -112,7 +114,8 @@ def needs_own_copies(repository: str, mount_targets: Iterable[str]) -> bool:
 
 
 def _is_under(path: str, trees: Iterable[str]) -> bool:
-    return any(f"{posixpath.normpath(path)}/".startswith(f"{tree}/") for tree in trees)
+    folder = f"{posixpath.normpath(path)}/"
+    return any(folder.startswith(f"{tree}/") for tree in trees)
 
 
 def noun_of(name: str) -> str:

@@ -116,6 +116,11 @@ class ClusterState:
 
     def named[O: Object](self, kind: Kind[O], name: str) -> O | None:
         """Return the current object named `name`. Only for kinds whose names are unique."""
+        found = self.indexes[kind.name, NAME_INDEX].get(name.lower(), _EMPTY)
+        if len(found) == 1:  # the usual case, which needs no sorting
+            only: O
+            (only,) = found.values()
+            return None if kind.removed(only) else only
         return next(reversed(self.revisions(kind, name)), None)
 
     def is_listed[O: Object](self, kind: Kind[O], item: O) -> bool:

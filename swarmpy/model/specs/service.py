@@ -1,11 +1,12 @@
 """Service specs: modes, update settings and ports."""
 
 from collections.abc import Collection
+from functools import lru_cache
 
 import msgspec
 
 from swarmpy.model.labels import ROUTES_LABEL, TEMPORARY_LABEL
-from swarmpy.model.specs.base import SECOND, Int64, Spec, view
+from swarmpy.model.specs.base import SECOND, Int64, Spec, convert_spec, parse_spec, view
 from swarmpy.model.specs.task import NetworkAttachment, TaskTemplate
 lazy from swarmpy.model.labels.devices import FLAGS
 lazy from swarmpy.model.labels.routes import Route, routes_of
@@ -219,9 +220,10 @@ class ServiceSpec(Spec, frozen=True):
         return routes_of(self.labels)
 
 
+@lru_cache(maxsize=20_000)
 def service_view(text: str) -> ServiceSpec:
     """Return the typed view of a service spec."""
-    return view(ServiceSpec, text)
+    return convert_spec(ServiceSpec, parse_spec(text))
 
 
 def endpoint_view(text: str) -> TaskEndpoint:

@@ -1,10 +1,11 @@
 """Task templates: container, resources, restart policy and placement."""
 
+from functools import lru_cache
 from typing import Any
 
 import msgspec
 
-from swarmpy.model.specs.base import SECOND, Int64, Spec, UInt64, view
+from swarmpy.model.specs.base import SECOND, Int64, Spec, UInt64, convert_spec, parse_spec
 from swarmpy.model.specs.container import ContainerSpec, LogDriver
 lazy from swarmpy.model.network import fixed
 
@@ -124,6 +125,7 @@ class TaskTemplate(Spec, frozen=True):
         return any(fixed.addresses(one.driver_opts) for one in self.networks if one.driver_opts)
 
 
+@lru_cache(maxsize=20_000)
 def template_view(text: str) -> TaskTemplate:
     """Return the typed view of a task template."""
-    return view(TaskTemplate, text)
+    return convert_spec(TaskTemplate, parse_spec(text))

@@ -32,8 +32,8 @@ class SnapshotChecker(Checker):
             if volume.users and (entry := last_good(state, entries, volume)):
                 yield entry.directory, entry.restic_id, volume.node_id
 
-    def _machines_with(self, key: str) -> list[SimMachine]:
-        return [one for one in self._sim.machines.values() if key in one.snapshot_files.names()]
+    def _files(self) -> list[tuple[SimMachine, set[str]]]:
+        return [(one, one.snapshot_files.names()) for one in self._sim.machines.values()]
 
     def _destroyed_on(self, key: str) -> set[str]:
         return {one.name for one in self._sim.machines.values() if key in one.snapshot_files.destroyed}
@@ -44,8 +44,9 @@ class SnapshotChecker(Checker):
 
     def check_state(self, state: ClusterState) -> Iterator[CheckFailure]:
         """Check that only a fault ever leaves a file on fewer than two machines, wherever its volume goes."""
+        files = self._files()
         for directory, key, _ in self._needed(state):
-            present = {machine.name for machine in self._machines_with(key)}
+            present = {machine.name for machine, names in files if key in names}
             is_short = len(present | self._destroyed_on(key)) < len(holders_of(state, directory))
             if key not in self._seen_on and is_short and not self._is_superseded(key):
                 yield "snapshot-on-holders", f"a holder of /{directory} lacks {key[:8]}"
@@ -66,8 +67,9 @@ class SnapshotChecker(Checker):
     def check_converged(self, state: ClusterState, _exempt: frozenset[str]) -> Iterator[CheckFailure]:
         """Check that the cluster has made up for the faults."""
         up = {node.id for node in state.nodes if is_reachable(node)}
+        files = self._files()
         for directory, key, home in self._needed(state):
-            daemons = (machine.program_state.get("node") for machine in self._machines_with(key))
+            daemons = (machine.program_state.get("node") for machine, names in files if key in names)
             holders = {daemon.view().node_id for daemon in daemons if daemon} & up
             if len(up) > 1 and holders and len(holders | {home} - {""}) < 2 and not self._is_superseded(key):
                 yield "snapshot-survives-a-loss", f"one machine's loss would take {key[:8]} of /{directory}"

@@ -3,6 +3,7 @@
 import math
 from collections import defaultdict
 from collections.abc import Iterable
+from functools import lru_cache
 
 from swarmpy.model.labels.cron import Schedule, parse_cron
 from swarmpy.model.objects import Snapshot, SnapshotSettings, VolumeSnapshot
@@ -63,9 +64,13 @@ def cost_of(settings: SnapshotSettings, run: Snapshot, outcome: Outcome, last: V
 
 def next_after(settings: SnapshotSettings, instant: int) -> int:
     """Return the first scheduled time after `instant`, or 0 if there is none."""
-    if not settings.schedule:
-        return 0
-    return Schedule(parse_cron(settings.schedule), settings.timezone or "UTC").next_after(instant)
+    return _next_after(settings.schedule, settings.timezone or "UTC", instant) if settings.schedule else 0
+
+
+@lru_cache(maxsize=4096)
+def _next_after(schedule: str, timezone: str, instant: int) -> int:
+    """Every search for problems asks again, with the time of each volume's last snapshot."""
+    return Schedule(parse_cron(schedule), timezone).next_after(instant)
 
 
 def data_times(state: ClusterState, settings: SnapshotSettings) -> dict[Key, int]:
