@@ -121,8 +121,9 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
         departures.check(state, service, rolled_back, sent.labels)
         definitions.check(state, service, rolled_back)
         foreign.check(state, rolled_back)
-        return [Put(rolled_back, "service rollback")], Result(
-            id=service.id, warnings=service_warnings(state, service, rolled_back)
+        ended, outcome = choices.after_update(state, rolled_back)
+        return [Put(rolled_back, "service rollback"), *ended], Result(
+            id=service.id, warnings=outcome.warnings + service_warnings(state, service, rolled_back)
         )
     updated, warnings = apply_update(now, state, service, command)
     warnings += api_socket.warnings(service, updated, command.spec)

@@ -134,6 +134,15 @@ def test_the_choice_ends_when_a_new_mount_takes_the_path(has_image_volume):
     assert cluster.state.choices.rows
 
 
+def test_the_choice_ends_when_a_rollback_brings_a_mount_back():
+    cluster = started("named")
+    cluster.deploy(spec("db", image="redis:7"))
+    choose(cluster)
+    db = cluster.service("db")
+    cluster.submit(c.UpdateService(service=db.id, version=db.version, spec=db.spec, rollback="previous"))
+    assert not cluster.state.choices.rows
+
+
 @pytest.mark.parametrize(
     ("source", "is_created"), [("/srv/data", True), ("/srv/app.log", False), ("/usr/share/fonts", False)]
 )
