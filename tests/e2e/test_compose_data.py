@@ -124,6 +124,27 @@ def test_private_file_in_a_sent_folder_is_hidden(user):
     wait_until(lambda: status() == "200", 30, "the choice allows it")
 
 
+@pytest.mark.restic
+def test_slots_have_their_image_volumes_in_a_snapshot(user):
+    build(user, "VOLUME /data")
+    user.deploy({"app": idle(build=".", scale=2)})
+    for slot in (1, 2):
+        user.shell(f"app.{slot}", f"echo {slot} >/data/row")
+    listing = ("volume", "ls", "--format", "{{.Users}}")
+    wait_until(lambda: user.run(*listing).split().count("slots_app") == 2, 30, "both are kept")
+    assert "complete: 2 volumes" in user.run("snapshot", "create", "--stack", "slots")
+
+
+def test_cloud_whose_only_port_looks_like_a_databases_stops_until_that_is_opened(user):
+    web = idle(
+        command=["sh", "-c", "echo hi >/tmp/index.html; httpd -f -p 9200 -h /tmp"], ports=["9200:9200"]
+    )
+    assert "'swarmpy grant add cloud port=9200'" in user.deploy({"web": web}, code=1)
+    user.cluster.swarmpy("grant", "add", "cloud", "port=9200")
+    user.deploy({"web": web})
+    wait_served(user.cluster, "m1", port=9200)
+
+
 def test_key_and_data_in_an_image_volume_stay(user):
     def release(version, **deploy):
         build(
