@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from swarmpy.agent import journal
+from swarmpy.agent import journal, local_networks
 from swarmpy.agent.bind_sources import BindSourceStreams
 from swarmpy.agent.cleanup import force_remove_containers
 from swarmpy.agent.dependencies import AgentPorts, Membership
@@ -371,6 +371,7 @@ class Agent:
             *UsageStreams(self._ports.engine, self._worker.container_of).handlers(),
             *self._worker.activity.handlers(),
             DatabaseSearch(access, self._ports.mounts, self._worker.container_of).handler(),
+            local_networks.handler(self._ports.engine),
             *self._volumes.handlers(),
             handle(PREPARE, self._prepare_image),
         ]

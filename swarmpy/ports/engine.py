@@ -209,6 +209,9 @@ class Engine(Protocol):
     async def networks(self) -> Mapping[str, str]:
         """Return the Engine's swarmpy networks as a map from name to cluster network ID."""
 
+    async def foreign_networks(self) -> set[str]:
+        """Return the names of the Engine's other networks."""
+
     async def remove_network(self, name: str) -> None:
         """Remove a swarmpy network if it exists. Raises EngineError while containers are connected to it."""
 

@@ -104,6 +104,9 @@ class FakeEngine:
             raise EngineUnavailableError("not listening")
         return {"LiveRestoreEnabled": self.live_restore}
 
+    async def foreign_networks(self) -> set[str]:
+        return set()
+
     async def networks(self) -> Mapping[str, str]:
         return self.known
 

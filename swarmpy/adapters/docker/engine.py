@@ -237,6 +237,11 @@ class DockerEngine:
 
         return await self._checked(fetch())
 
+    async def foreign_networks(self) -> set[str]:
+        """Return the names of the local networks that are not swarmpy's."""
+        found = await self._checked(nets.list_networks(self.client))
+        return {str(item["Name"]) for item in found if nets.NETWORK_LABEL not in (item.get("Labels") or {})}
+
     async def remove_network(self, name: str) -> None:
         """Remove a network, if it exists."""
         try:

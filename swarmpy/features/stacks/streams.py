@@ -1,7 +1,7 @@
 """A deployment's requests: about bind sources, volumes, images, routes, and the logs of its failed tasks."""
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from msgspec import structs
@@ -16,9 +16,9 @@ from swarmpy.features.stacks.plan.route_check.sample import Query, Sample
 from swarmpy.model.commands import CreateService, UpdateService
 from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.model.objects import Node, Release, RouteCheck, SnapshotScope
+from swarmpy.model.objects import Node, Release, RouteCheck, SnapshotScope, User
 from swarmpy.model.specs import service_view
-from swarmpy.model.streams import failure_logs, layer_databases, route_health, traffic
+from swarmpy.model.streams import failure_logs, layer_databases, local_networks, route_health, traffic
 from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
 from swarmpy.plan.admission import release_data
 from swarmpy.plan.admission.tasks import MAX_PATH_LENGTH
@@ -48,6 +48,26 @@ async def inspect_sources(open_stream: OpenStream, state: ClusterState, stack: S
         return reply.problem and f"node {node.hostname}: {reply.problem}"
 
     return Survey(sources, await ask_each(state.nodes if paths else (), inspect))
+
+
+async def find_local_networks(
+    open_stream: OpenStream, state: ClusterState, names: Iterable[str], user: User | None
+) -> dict[str, set[str]]:
+    """Return `Obstacles.local_networks`. A deployer learns only of names that begin with its stack's."""
+    new = [name for name in names if state.network_named(name) is None]
+    if user is not None:
+        new = [name for name in new if name.startswith(tuple(f"{stack}_" for stack in user.stacks))]
+    found: dict[str, set[str]] = {}
+
+    async def ask(node: Node) -> str:
+        reply = await call_node(open_stream, node, local_networks.FIND, local_networks.Names(names=(*new,)))
+        for name in set(new).intersection(reply.names):
+            found.setdefault(name, set()).add(node.id)
+        return ""
+
+    if new:
+        await ask_each(filter(is_reachable, state.nodes), ask)
+    return found
 
 
 async def create_directory(open_stream: OpenStream, state: ClusterState, node_id: str, path: str) -> None:

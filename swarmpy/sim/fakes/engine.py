@@ -156,6 +156,10 @@ class SimEngine:
         """Return the cluster network IDs by Engine network name."""
         return await self.daemon.request(lambda: dict(self.daemon.networks))
 
+    async def foreign_networks(self) -> set[str]:
+        """Return the predefined networks. Nothing else creates one in a simulation."""
+        return await self.daemon.request(lambda: {"bridge", "host", "none"})
+
     async def remove_network(self, name: str) -> None:
         """Remove a network."""
         await self.daemon.request(lambda: self.daemon.remove_network(name))

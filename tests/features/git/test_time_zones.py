@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarmpy.features.git.leader import deployment
+from swarmpy.features.git import streams
 from swarmpy.features.stacks.plan.deploy import Survey
 from swarmpy.model.streams.bind_sources import Source
 from tests.features.git.commits import commits
@@ -26,7 +26,7 @@ def zones(commits, monkeypatch):
             sources, {node.id: "it is down" for node in commits.state.nodes if node.id not in found}
         )
 
-    monkeypatch.setattr(deployment, "inspect_sources", inspect)
+    monkeypatch.setattr(streams, "inspect_sources", inspect)
     commits.grant(f"bind-ro={ZONE}", f"bind-ro={LOCAL}", "managers")
     return found
 

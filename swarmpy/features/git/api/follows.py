@@ -13,10 +13,11 @@ from msgspec.structs import replace
 
 from swarmpy.api import render
 from swarmpy.api import request as body
-from swarmpy.api.audit import UNAUDITED, audit
+from swarmpy.api.audit import UNAUDITED, audit, skip_default_line
 from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.router import Route, Target
+from swarmpy.features.git.api.dry_run import plan_commit
 from swarmpy.features.git.api.trial import Trial
 from swarmpy.features.git.plan import settings as rules
 from swarmpy.features.git.plan import status, tags, variables, webhooks
@@ -25,7 +26,7 @@ from swarmpy.features.git.plan.remotes import Listing, parse_url
 from swarmpy.features.git.port import GitPorts
 from swarmpy.features.stacks.plan import reading
 from swarmpy.features.stacks.plan.settings import deployment, stored
-from swarmpy.model.commands import FollowStack, RecordComposeReading, RequestPoll, UnfollowStack
+from swarmpy.model.commands import AnyCommand, FollowStack, RecordComposeReading, RequestPoll, UnfollowStack
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Build, BuildLimits, Follow, FollowSettings, GitRepository, StackSettings
 from swarmpy.plan.access.roles import DEPLOY, LOGS, READ
@@ -57,6 +58,8 @@ class _Changes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     add_routes: tuple[str, ...] = ()
     remove_routes: tuple[str, ...] = ()
     read_as_compose: bool = False
+    plan: bool = False
+    """It is no query parameter, because an older daemon would ignore that and deploy."""
 
     @property
     def _setting_names(self) -> set[str]:
@@ -119,7 +122,8 @@ class FollowsApi:
     async def follow(self, request: web.Request) -> web.Response:
         """Follow a repository or change the settings, which may deploy the newest commit.
 
-        If the repository cannot be read, only the deploy key is kept, and the status is 424.
+        If the repository cannot be read, only the deploy key is kept, and the status is 424. Apart from that
+        key, a plan stores nothing.
         """
         name = request.match_info["name"]
         changes = body.convert(_Changes, await body.read_object(request))
@@ -142,27 +146,27 @@ class FollowsApi:
             settings, listing = await self._list_refs(old, repository, settings)
             repository = replace(repository, host_key=repository.host_key or listing.host_key)
             accepted = settings if tags.newest_commit(old, settings, listing) else None
+            command = FollowStack(stack=name, repository=repository, settings=None, redeploy=deploys)
             if accepted:
                 accepted = _with_variables(state, name, accepted, changes)
                 commit = reply.get("kept_commit") or tags.newest_commit(old, accepted, listing)
-                await self._try_settings(state, old, repository, accepted, commit, given)
-                if changes.read_as_compose:
-                    reading.check_gate(state)  # the leader may be of the previous release
-                    await self._context.submit(RecordComposeReading(stack=name, is_complete=True))
-            if accepted or repository.private_key:
-                command = FollowStack(stack=name, repository=repository, settings=accepted, redeploy=deploys)
-                if changes.add_routes or changes.remove_routes:
-                    command = replace(command, stack_settings=given)
+                command = replace(command, settings=accepted)
                 if holds:
                     command = replace(command, redeploy=False, repeat_running=reply["deploys"])
+                commands = _commands(state, command, changes, given)
+                if changes.plan:
+                    skip_default_line()
+                    build = Build(id="", stack=name, number=0, commit=commit)
+                    plan = await plan_commit(self._context, self._ports(), state, commands, build)
+                    return render.json_response(plan | {"url": repository.url, "branch": settings.branch})
+                await self._try_settings(state, old, repository, accepted, commit, given)
+                for one in commands:
+                    await self._context.submit(one)
+            elif repository.private_key:
                 await self._context.submit(command)
-        if not accepted and not listing.error:
-            advice = "push it, or choose another with --branch"
-            raise HttpError(424, f"{repository.url} has {tags.describe_missing(settings)}: {advice}")
         reply |= _keys(repository) | {"url": repository.url, "branch": settings.branch}
         if not accepted:
-            message = f"cannot read {repository.url}: {listing.error}"
-            return render.json_response(reply | {"message": message, "denied": listing.denied}, 424)
+            return _unreadable(reply, settings, listing)
         loosened = deployment.loosened(state, given)
         for warning in (*loosened, *_preview_warnings(state, name, changes, settings, listing.heads)):
             reply.setdefault("warnings", []).append(warning)
@@ -319,6 +323,28 @@ class FollowsApi:
             )
         await self._context.submit(RequestPoll(stack=request.match_info["name"]))
         return web.Response(status=202)
+
+
+def _commands(
+    state: ClusterState, command: FollowStack, changes: _Changes, given: StackSettings
+) -> list[AnyCommand]:
+    """Return all that stores an accepted request, in order."""
+    commands: list[AnyCommand] = []
+    if changes.read_as_compose:
+        reading.check_gate(state)  # the leader may be of the previous release
+        commands.append(RecordComposeReading(stack=command.stack, is_complete=True))
+    if changes.add_routes or changes.remove_routes:
+        command = replace(command, stack_settings=given)
+    return [*commands, command]
+
+
+def _unreadable(reply: render.Json, settings: FollowSettings, listing: Listing) -> web.Response:
+    """Return the error for a repository that has not given a commit."""
+    if not listing.error:
+        advice = "push it, or choose another with --branch"
+        raise HttpError(424, f"{reply['url']} has {tags.describe_missing(settings)}: {advice}")
+    message = f"cannot read {reply['url']}: {listing.error}"
+    return render.json_response(reply | {"message": message, "denied": listing.denied}, 424)
 
 
 def _with_variables(

@@ -13,8 +13,9 @@ from swarmpy.client.outage import is_outage, outlast_outage
 from swarmpy.features.routes.cli import urls
 from swarmpy.features.stacks.cli import releases
 from swarmpy.features.stacks.cli.handlers import list_stack_objects, validate_stack_name
-from swarmpy.features.stacks.cli.report import indented
+from swarmpy.features.stacks.cli.report import indented, print_plan
 from swarmpy.features.stacks.cli.warning_log import WarningLog
+from swarmpy.model import step_report
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.text import decode_text
 lazy from swarmpy.cli.credentials import auth_header
@@ -114,6 +115,7 @@ def _changes(parsed: ParsedArgs) -> Json:
         "host_key": " ".join(parsed.get_str("host-key").split()[:2]),
         "webhook": parsed.get_bool("webhook") if parsed.has("webhook") else None,
         "read_as_compose": parsed.get_bool("read-as-compose"),
+        **({"plan": True} if parsed.get_bool("plan") else {}),
         "settings": settings,
         "limits": {field: parsed.values[flag] for flag, field in _LIMITS.items() if parsed.has(flag)},
         **{field: parsed.get_list(flag) for flag, field in _ROUTES.items() if parsed.has(flag)},
@@ -124,6 +126,7 @@ def follow(parsed: ParsedArgs) -> int:
     """Follow a repository, and wait for the deployment of its newest commit."""
     client = Client(parsed.host, timeout=REQUEST_TIMEOUT)
     name = parsed.args[0]
+    is_plan = parsed.get_bool("plan")
     try:
         reply = client.call("POST", _path(parsed, "follow"), _changes(parsed))
     except ApiError as error:
@@ -131,7 +134,12 @@ def follow(parsed: ParsedArgs) -> int:
         key = error.details.get("public_key")
         if key and error.details["denied"]:
             echo(f"Add this deploy key to the repository, with read access, and repeat the command:\n{key}")
+        if is_plan and error.status != 424:
+            raise CommandError(f"{indented(error.text)}\nNothing was changed.") from None
         raise
+    if is_plan:
+        _print_plan(reply)
+        return 0
     _print_host_key(reply)
     summary = f"Stack {name} follows {reply['branch']}"
     if "url" in reply:
@@ -149,6 +157,22 @@ def follow(parsed: ParsedArgs) -> int:
     if reply["deploys"] and not parsed.get_bool("detach"):
         wait_for_build(client, name, reply["last_build"] + 1)
     return 0
+
+
+def _print_plan(reply: Json) -> None:
+    echo(escape_control(f"Commit {reply['commit'][:7]} of {reply['branch']} in {reply['url']}"))
+    steps = [*reply["steps"], *reply["leftovers"]]
+    warnings = list(reply["warnings"])
+    for step in steps:
+        where = step_report.location_prefix(reply["locations"], step)
+        warnings += (where + step_report.with_subject(step, warning) for warning in step["warnings"])
+    for warning in warnings:
+        warn(escape_control(f"Warning: {warning}"))
+    for note in reply["notes"]:
+        echo(escape_control(f"Note: {note}"))
+    if reply["builds"]:
+        echo(escape_control(f"It builds {', '.join(reply['builds'])}; a new image updates its services"))
+    print_plan(steps, reveal=False)
 
 
 def _print_host_key(reply: Json) -> None:

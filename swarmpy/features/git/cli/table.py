@@ -21,6 +21,7 @@ _FOLLOW_FLAGS = (
     Flag(
         "interval", DURATION, "Time between polls (default: 10s, or up to 1m with many stacks on one server)"
     ),
+    Flag("plan", BOOL, "Show what the newest commit would change or lacks, without storing or building"),
     Flag("preview-domain", STRING, "Serve each preview at BRANCH.DOMAIN"),
     Flag("preview-env-file", LIST, "Store the variables of this local file for the previews"),
     Flag("preview-grant", LIST, 'Give every preview this grant, in place of the earlier ones; "" for none'),

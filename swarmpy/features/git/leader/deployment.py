@@ -14,46 +14,37 @@ from swarmpy.features.git.leader.log import BuildLog
 from swarmpy.features.git.leader.memory import BuildMemory
 from swarmpy.features.git.leader.pinning import Pinning
 from swarmpy.features.git.plan import (
-    builds,
     deployment,
     kept_images,
-    manual,
     preview_grants,
     preview_hosts,
-    preview_specs,
     previews,
-    published_ports,
     status,
     waits,
 )
 from swarmpy.features.git.plan.deployment import Request, image_of
 from swarmpy.features.git.port import Checkout, GitPorts, LoadOptions, Project
+from swarmpy.features.git.streams import CommitPlanner
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan import temporary
-from swarmpy.features.stacks.plan.copies import references
-from swarmpy.features.stacks.plan.obstacles import Obstacles
-from swarmpy.features.stacks.plan.ports import PrivatePorts, check_way_in
 from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.features.stacks.plan.settings.stored import differ
 from swarmpy.features.stacks.streams import (
     create_directory,
-    inspect_sources,
-    with_external_volumes,
     with_hidden_files,
     with_layer_databases,
     with_route_check,
     with_snapshot,
 )
 from swarmpy.manager.leader_loop import LeaderContext
-from swarmpy.model import compose_terms, decoding
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import RecordImage, ReviseFile, UpdateBuild
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, Unavailable
 from swarmpy.model.ids import random_id
 from swarmpy.model.images import canonical_name, repository_of
-from swarmpy.model.objects import Build, Image, Release, StackSettings, User
-from swarmpy.model.specs import SECOND, compact_json, service_view
+from swarmpy.model.objects import Build, Image, Release, User
+from swarmpy.model.specs import SECOND
 from swarmpy.plan.access.masking import Mask
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.declaration import AdmitStep
@@ -102,9 +93,10 @@ class Deployment:
         self._project = Project(author=build.author, subject=build.subject)
         self._digests: dict[str, str] = {}
         self._waits_for = ""
-        self._has_closed_ports = False
         self._memory = BuildMemory(site.leader, build.stack, site.promised_memory)
-        self._stack_settings: StackSettings | None = None
+        self._planner = CommitPlanner(
+            lambda: site.leader.state, site.leader.open_stream, site.admit, build, self._mask
+        )
 
     @property
     def _owner(self) -> Owner:
@@ -148,7 +140,7 @@ class Deployment:
             digests=self._digests,
             outcome=outcome,
             release=release,
-            has_closed_ports=self._has_closed_ports,
+            has_closed_ports=self._planner.has_closed_ports,
         )
         await self._leader.submit(command)
 
@@ -176,16 +168,12 @@ class Deployment:
                 await self._report("expired")
                 return
             request = self._request()
-            private: PrivatePorts = ()
             if self._follow.parent:
                 await self._grant_preview_hosts(request)
                 notes = []
             else:
-                private = published_ports.private_ports(self._owner, request.services)
-                notes = published_ports.leave_out(self._owner, request.services, self._build.commit)
-                self._has_closed_ports = bool(notes)
-                notes += published_ports.first_notes(self._owner, request.services)
-            await self._plan(user, request, private)  # a stack that would be refused is not built
+                notes = self._planner.close_ports(request)
+            await self._plan(user, request)  # a stack that would be refused is not built
             for note in notes:
                 self._log.say(f"Note: {note}")
             await self._pin_pulled(request)
@@ -250,24 +238,9 @@ class Deployment:
         return is_new and self._project.committed_at > 0 and age > previews.LIFETIME
 
     def _request(self) -> Request:
-        if self._project.lacks_compose_file:
-            raise InvalidArgument(self._project.error)
-        try:
-            request = decoding.convert(self._project.request, Request)
-        except msgspec.ValidationError as error:
-            raise InvalidArgument(f"invalid stack: {error}") from None
-        for spec in request.services:
-            with suppress(InvalidArgument):  # the plan reports it
-                self._mask.reveal_spec(service_view(compact_json(spec)))
-        notes = list(self._project.warnings)
-        if self._follow.parent:
-            for network in request.networks:
-                references.drop_subnets(network)
-            notes += preview_specs.confine(
-                self._leader.now(), self._leader.state, self._follow, request.services, self._project.sections
-            )
-        for note in notes:
-            self._log.say(f"Warning: {note}")
+        request = self._planner.read(self._leader.now(), self._project)
+        for warning in self._planner.warnings:
+            self._log.say(f"Warning: {warning}")
         return request
 
     async def _grant_preview_hosts(self, request: Request) -> None:
@@ -280,38 +253,8 @@ class Deployment:
         if command := preview_grants.for_hosts(state, self._follow, preview_hosts.served(specs)):
             await self._leader.submit(command)
 
-    async def _plan(self, user: User, request: Request, private: PrivatePorts = ()) -> list[stacks.Step]:
-        obstacles = Obstacles(self._follow.id, request.locations)
-        if self._follow.parent:
-            obstacles = preview_grants.PreviewObstacles(
-                self._follow, self._settings.preview_grants, request.locations
-            )
-        elif not deployment.routed_services(self._owner, request.services):
-            obstacles = published_ports.UnroutedObstacles(self._follow.id, request.locations)
-        check_way_in(self._owner, private, obstacles)
-        for line in self._project.error.splitlines():
-            obstacles.add_error("stack", self._follow.id, InvalidArgument(line))
-        obstacles.has_stand_ins = self._project.has_stand_ins
-        builds.find_obstacles(self._leader.state, user, self._project.sections, obstacles)
-        built = [section.names[0] for section in self._project.sections]
-        try:
-            stack = deployment.checked_stack(
-                self._leader.state, user, request, self._logins, obstacles, built, self._build
-            )
-            survey = await inspect_sources(self._leader.open_stream, self._leader.state, stack)
-            seed = random_id(self._leader.entropy.token)
-            state = self._leader.state
-            self._stack_settings = stack.settings
-            steps = deployment.plan(state, stack, seed, survey, self._site.admit)
-            steps = await with_external_volumes(self._leader.open_stream, state, stack, steps)
-            return manual.annotated(state, stack.name, steps)
-        except stacks.StackError as error:
-            self._mask.reveal(obstacles.grants)  # an admin must be able to copy them
-            if error.kind == "stack":
-                raise error.error from None
-            where = request.locations.get(f"{error.kind}/{error.name}")
-            text = compose_terms.reworded(str(error))
-            raise type(error.error)(f"{where}: {text}" if where else text) from None
+    async def _plan(self, user: User, request: Request) -> list[stacks.Step]:
+        return await self._planner.plan(user, request, random_id(self._leader.entropy.token))
 
     async def _build_images(self, user: User, checkout: Checkout, holds: AsyncExitStack) -> dict[str, Image]:
         """Return the images by name. The managers keep their blobs for as long as `holds` stays open."""
@@ -376,7 +319,7 @@ class Deployment:
         if (
             is_proven
             and not rest
-            and not differ(self._leader.state, self._stack_settings)
+            and not differ(self._leader.state, self._planner.stack_settings)
             and (self._build.for_images or (last and last.commit == self._build.commit))
         ):
             await self._report("deployed")
@@ -391,7 +334,7 @@ class Deployment:
             atomic=True,
             steps=encoded,
             variables=request.variables if len(request.variables) <= MAX_RECORDED else None,
-            settings=self._stack_settings,
+            settings=self._planner.stack_settings,
         )
         release = await with_route_check(
             self._leader.open_stream, self._leader.now(), self._leader.state, release

@@ -119,6 +119,17 @@ def keep_deployed(spec: Json, old: Json | None) -> None:
         pin(spec, f"sha256:{pinned_id(image_of(old))}", platforms)
 
 
+def assume_same_image(spec: Json, old: Json | None) -> None:
+    """For a plan, which neither builds nor asks a registry: keep all that pinning gave the deployed spec."""
+    keep_deployed(spec, old)
+    if old is None or image_of(spec) != image_of(old):
+        return
+    containers = [one["TaskTemplate"]["ContainerSpec"] for one in (spec, old)]
+    for (new, earlier), key in (((spec, old), BUILT_LABEL), (containers, LABEL)):
+        if key in earlier.get("Labels", {}):
+            new["Labels"] = {**new.get("Labels", {}), key: earlier["Labels"][key]}
+
+
 def release_message(build: Build, subject: str) -> str:
     """Return the commit's subject and, if it is deployed again, the reason."""
     if build.head:

@@ -24,6 +24,7 @@ from swarmpy.features.stacks.plan.deploy.model import render_step
 from swarmpy.features.stacks.plan.settings import defaults, deployment, stored
 from swarmpy.features.stacks.plan.settings.report import choice_items
 from swarmpy.features.stacks.streams import (
+    find_local_networks,
     inspect_sources,
     with_external_volumes,
     with_hidden_files,
@@ -48,10 +49,9 @@ from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
-from swarmpy.plan.volumes.foreign import first_use_error
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.kept_data import copy_ahead
-lazy from swarmpy.features.stacks.plan import access
+lazy from swarmpy.features.stacks.plan import access, preflight
 lazy from swarmpy.features.stacks.plan.obstacles import Obstacles
 
 MAX_BODY_BYTES = 32 * 1024 * 1024
@@ -87,6 +87,8 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     """`KIND/NAME` to `FILE:LINE`, for an error that lists several objects."""
     builds: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_BUILDS)] = ()
     """The names of the images that the client has yet to build and push."""
+    is_incomplete: bool = False
+    """Whether the client has found errors of its own, and only asks what else is missing."""
     read_as_compose: bool = False
     reading_is_complete: bool = False
     """Whether the client has read the variables, and all else, as Compose does. Later ones then must too."""
@@ -135,7 +137,7 @@ class StacksApi:
         return render.json_response({"settings": listed, "routed": stored.routed(stored.of(state, name))})
 
     async def check(self, request: web.Request) -> web.Response:
-        """Before a stack's images are built, report all that a deployer lacks, and prepare the release."""
+        """Before a stack's images are built, report all that it lacks, and prepare the release."""
         params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
         try:
             stack = await self._read_stack(request, params)
@@ -143,11 +145,8 @@ class StacksApi:
             return error_response(error, [])
         control = self._context.unfiltered_control()
         views = [service_view(text) for text, _ in stack.services]
-        state = await host_ports.settled_state(control, views, ports=False)
-        for view in views:
-            if refusal := first_use_error(state, view):
-                return error_response(stacks.StackError("service", view.name, refusal), [])
-        if stack.name not in self._copying:
+        state = await control.read_state()
+        if stack.name not in self._copying and not params.is_incomplete:
             self._copying[stack.name] = asyncio.create_task(
                 copy_ahead(control.open_stream, state, stack.name)
             )
@@ -161,6 +160,7 @@ class StacksApi:
         state = await self._context.unfiltered_control().read_state()
         user = restricted_user()
         obstacles = Obstacles(stack.name, params.locations)
+        obstacles.has_stand_ins = params.is_incomplete
         if params.run:
             local_node = self._context.local.view().node_id
             stack = temporary.narrowed(state, stack, params.run, params.needed, local_node)
@@ -181,15 +181,20 @@ class StacksApi:
                 ports.check_way_in(owner, private, obstacles)
             stack = ports.without_private(state, stack)
             deployment.check_routes(state, stack, params.remove_routes)
+        control = self._context.unfiltered_control()
+        names = (network_view(text).name for text in stack.networks)
+        obstacles.local_networks = await find_local_networks(control.open_stream, state, names, user)
+        state = await host_ports.settled_state(control, [service_view(text) for text, _ in stack.services])
         if user is None:
+            preflight.find(state, stack, obstacles)
             obstacles.check()
             return stack
         return access.prepare(state, user, stack, obstacles, params.builds)
 
     async def deploy(self, request: web.Request) -> web.Response:
         """Validate all objects, then apply them unless ?plan=true. An error identifies the failing object."""
-        dry_run = body.strict_flag(request, "plan")
         params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
+        dry_run = body.strict_flag(request, "plan") or params.is_incomplete
         try:
             stack = await self._read_stack(request, params)
         except stacks.StackError as error:
@@ -199,7 +204,7 @@ class StacksApi:
         user = restricted_user()
         survey = await inspect_sources(control.open_stream, await control.read_state(), stack)
         survey = replace(survey, local_node=self._context.local.view().node_id)
-        state = await host_ports.settled_state(control, [service_view(text) for text, _ in stack.services])
+        state = await control.read_state()
         applied: list[stacks.Step] = []
         admit = partial(admit_step, self._context.rules())
         plan = partial(stacks.plan, state.at, state, seed=self._context.new_id(), survey=survey, admit=admit)

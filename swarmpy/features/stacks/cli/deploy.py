@@ -4,6 +4,7 @@ import sys
 from collections.abc import Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 from swarmpy import compose
@@ -104,7 +105,8 @@ def deploy(parsed: ParsedArgs) -> int:
         unset = variables.missing(client, project, stack, record["variables"], parsed)
         for warning in variables.other_warnings(stack.warnings, unset):
             log.add(warning)
-        variables.check(unset, plan=parsed.get_bool("plan"))
+        others = partial(deployer.other_obstacles, client, project, name, stack, _route_fields(parsed))
+        variables.check(unset, others, plan=parsed.get_bool("plan"))
         exposed = []
         if parsed.get_bool("build") and (is_deployer or not parsed.get_bool("plan")):
             exposed = deployer.check(client, project, name, stack, _route_fields(parsed))
@@ -202,6 +204,9 @@ def _load(
             builds = parsed.get_bool("build") or bool(parsed.get_str("run"))
             deployer.name_images(client, project, name, builds=builds)
         stack = compose.convert(project, name, routed)
+        if problems.errors and not project.run:
+            others = deployer.other_obstacles(client, project, name, stack, _route_fields(parsed))
+            problems.errors.update(dict.fromkeys(others))
     return project, stack, record, is_deployer
 
 

@@ -1,4 +1,4 @@
-"""What `stack deploy` does first for a deployer whose file has `build` sections."""
+"""What `stack deploy` does first: it names a deployer's images, and asks what the stack lacks."""
 
 from contextlib import suppress
 from typing import Any
@@ -54,3 +54,19 @@ def check(
             raise
         raise CommandError(f"{report.describe_error(stack, error)}\nNothing was changed.") from None
     return list(reply.get("newly_exposed", ()))
+
+
+def other_obstacles(
+    client: Client, project: compose.Project, name: str, stack: compose.Stack, fields: dict[str, Any]
+) -> list[str]:
+    """Return what the daemon has against a stack that cannot be deployed anyway, as at most one text."""
+    try:
+        request = describe_stack(project, name, stack) | fields | {"IsIncomplete": True}
+        request["Builds"] = sorted(built_images.buildable(project, name))
+        client.call("POST", f"/swarmpy/v1/stacks/{name}/check", request)
+    except ApiError as error:
+        if "kind" in error.details:
+            return [report.describe_error(stack, error)]
+    except CommandError, compose.ComposeError:  # a consequence of the errors that are known
+        pass
+    return []

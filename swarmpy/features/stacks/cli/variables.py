@@ -1,6 +1,6 @@
 """The refusal of a deployment that would take a variable from a service, or start one without a password."""
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from swarmpy import compose
 from swarmpy.cli.format.human import escape_control
@@ -42,8 +42,11 @@ def other_warnings(warnings: Iterable[str], names: Iterable[str]) -> list[str]:
     return [warning for warning in warnings if not warning.endswith(endings)]
 
 
-def check(unset: Mapping[str, str], *, plan: bool) -> None:
-    """Raise CommandError for the result of `missing`, unless it is empty. A `plan` only warns."""
+def check(unset: Mapping[str, str], others: Callable[[], list[str]], *, plan: bool) -> None:
+    """Raise CommandError for the result of `missing`, unless it is empty. A `plan` only warns.
+
+    `others` returns the further reasons why the stack would be refused.
+    """
     if not unset:
         return
     lines = list(map(escape_control, unset.values()))
@@ -51,7 +54,7 @@ def check(unset: Mapping[str, str], *, plan: bool) -> None:
     pronoun = "it" if len(unset) == 1 else "them"
     advice = f"Set {pronoun} in the environment or in .env. To deploy without {pronoun}, add {flags}."
     if not plan:
-        raise CommandError("\n".join([*lines, advice, "Nothing was changed."]))
+        raise CommandError("\n".join([*lines, advice, *others(), "Nothing was changed."]))
     warn("\n".join([*(f"Warning: {line}" for line in lines), f"The deployment would be refused. {advice}"]))
 
 

@@ -8,6 +8,7 @@ import posixpath
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 
+from swarmpy.features.stacks.plan import preflight
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, addresses, binds, inherited
 from swarmpy.features.stacks.plan.deploy.bind_placement import checked_mounts
 from swarmpy.features.stacks.plan.deploy.services import absent_networks, file_not_found, network_not_found
@@ -85,6 +86,7 @@ def prepare(
                     absent.add(Grant("network", name))
                     obstacles.add_error("service", service.name, network_not_found(name))
             check_own_ports(state, service)
+    preflight.find(state, replace(stack, user=user), obstacles)
     obstacles.check()
     return replace(stack, locations=obstacles.locations)
 

@@ -1,6 +1,6 @@
 """All that keeps a stack from being deployed, collected so that one try reports it with one `grant add`."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 
 from swarmpy.features.stacks.plan.deploy import StackError
@@ -25,6 +25,8 @@ class Obstacles:
         """An ordered set of needs, each after the kind and name of its object."""
         self.has_stand_ins = False
         """Whether the specs have stand-ins for missing variables. What depends on those is not reported."""
+        self.local_networks: Mapping[str, set[str]] = {}
+        """By the name of a new network, the IDs of the nodes whose Engines have another of that name."""
 
     def add_error(self, kind: str, name: str, error: ClusterError) -> None:
         """Note what no grant would help with."""
@@ -38,6 +40,10 @@ class Obstacles:
         for need in needs:
             if self._is_known(need.grant.value):
                 self._needs[kind, name, need._replace(field=self._setting(kind, name, need))] = None
+
+    def lacks_grant(self, service: str, kinds: Container[str]) -> bool:
+        """Return whether the service needs a grant of one of these kinds."""
+        return any(key[:2] == ("service", service) and key[2].grant.kind in kinds for key in self._needs)
 
     @property
     def grants(self) -> list[str]:
