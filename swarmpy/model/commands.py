@@ -598,6 +598,17 @@ class RestoreVolumes(Command, frozen=True, kw_only=True, tag="restore-volumes"):
     target: str = ""
 
 
+class EmptyVolumes(Command, frozen=True, kw_only=True, tag="empty-volumes"):
+    """Turn the leases of `holder` into restores without files, which have the ID `id` and never give up.
+
+    `names` has the volumes by node ID.
+    """
+
+    id: str
+    holder: str
+    names: dict[str, tuple[str, ...]]
+
+
 class CancelRestore(Command, frozen=True, kw_only=True, tag="cancel-restore"):
     """Cancel the restores of the volume `name`, or only that of the copy from `node`, an ID or a hostname."""
 
@@ -1062,7 +1073,7 @@ ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages | Expire
 
 MoveCommand = MoveVolume | CancelMove | ReportMove
 
-RestoreCommand = RestoreVolumes | CancelRestore | AdvanceRestores | ReportRestore
+RestoreCommand = RestoreVolumes | EmptyVolumes | CancelRestore | AdvanceRestores | ReportRestore
 
 VolumeCommand = (
     HoldVolume

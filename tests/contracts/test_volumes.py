@@ -71,6 +71,20 @@ async def files_in(volumes: Volumes, name: str = "data") -> list[str]:
         return [entry.name.removeprefix("./") for entry in tar if entry.isfile()]
 
 
+def test_files_move_to_a_new_volume(host: Host) -> None:
+    async def scenario(volumes: Volumes) -> None:
+        await put(volumes, "old")
+        [volume] = await volumes.find("data")
+        await volumes.move_files(volume, ImportParams(name="kept", labels={"team": "b"}))
+        [kept] = await volumes.find("kept")
+        assert (await files_in(volumes, "kept"), kept.labels) == (["old"], {"team": "b"})
+        assert await volumes.is_empty(volume)
+        for name in ("data", "kept"):
+            await volumes.remove(name)
+
+    host.run(scenario)
+
+
 def test_import_replace_and_remove(host: Host) -> None:
     async def scenario(volumes: Volumes) -> None:
         await put(volumes, "first")

@@ -212,7 +212,7 @@ def test_application_is_served_again_from_the_repository_and_its_password(reposi
     assert re.search(r"app_data of w[12] for app_db\.1: [\d.]+MiB, .* ago\)", listed)
     assert "Autolock is on" in printed
     assert "waiting: no node can take volume app_data" in printed
-    assert "could not be restored from its snapshot yet" in explained
+    assert "could not be restored from a snapshot yet" in explained
     (own,) = Path(repository[0]).glob("volumes/*/app_data/*")
     plain = ("restic", "--no-cache", "--repo", own, *repository[1:])
     subprocess.run(

@@ -1,7 +1,12 @@
 """`service restart --renew-anon-volumes`, from the CLI to a simulated node."""
 
+import asyncio
 import json
+import re
 
+import pytest
+
+from swarmpy.sim.fakes import volumes as fake_volumes
 from tests.transcripts.terminal import run
 
 RENEW = "swarmpy service restart --renew-anon-volumes blog_web"
@@ -40,5 +45,42 @@ def test_nothing_is_emptied_without_a_snapshot(tmp_path):
         assert "Nothing was renewed" in await terminal.type(RENEW, 1)
         await deploy(terminal, "web:1")
         assert starts(terminal) == (2, 2)
+
+    run(tmp_path, script)
+
+
+@pytest.mark.parametrize("emptied", [0, 1])
+def test_interrupted_renewal_empties_all_volumes_or_none(tmp_path, monkeypatch, emptied):
+    """The daemon dies when the node is about to empty the first volume, or the second."""
+    commit = fake_volumes._Staging.commit
+
+    async def script(terminal):
+        machine = terminal.sim.machines["m1"]
+        commits = []
+
+        async def dying(staging, target):
+            commits.append(target.name)
+            if len(commits) == emptied + 1:
+                asyncio.get_running_loop().call_soon(machine.kill)
+                await asyncio.sleep(3600)
+            await commit(staging, target)
+
+        def contents():
+            return [one for name, one in machine.volumes.content.items() if name.startswith("blog_web.")]
+
+        project = {"services": {"web": {"image": "web:1", "volumes": ["/html", "/plugins"]}}}
+        (tmp_path / "compose.yaml").write_text(json.dumps(project))
+        await terminal.type("swarmpy stack deploy -c compose.yaml blog")
+        machine.volumes.content.update(dict.fromkeys(machine.volumes.content, b"old\n"))
+        monkeypatch.setattr(fake_volumes._Staging, "commit", dying)
+        said = await terminal.type(RENEW, None)
+        await asyncio.sleep(5)
+        machine.start()
+        await asyncio.sleep(120)
+        counts = [(one.count(b"old\n"), one.count(b"row\n")) for one in contents()]
+        assert counts == [(0, 1), (0, 1)], "one task has started, on two empty volumes"
+        for command in re.findall(r"back: (swarmpy .*)", said):
+            await terminal.type(command)
+        assert [one.startswith(b"old\n") for one in contents()] == [True, True], said
 
     run(tmp_path, script)

@@ -17,7 +17,7 @@ from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.request import strict_flag
 from swarmpy.api.router import Route, Target
-from swarmpy.api.volumes import catalog, renewal, replicated
+from swarmpy.api.volumes import catalog, replicated
 from swarmpy.api.volumes.moves import Emit, VolumeMoves
 from swarmpy.api.volumes.operations import VolumeOperations
 from swarmpy.model.commands import CancelMove, ForgetVolume
@@ -28,12 +28,10 @@ from swarmpy.model.streams.volumes import ImportParams, LocalVolume
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volume_lifecycle.notes import describe_move
-from swarmpy.plan.volume_lifecycle.renewal import volumes_to_renew
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.mounts import is_moving, node_name, stopping_users, tasks_using
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.kept_data import Kept
-lazy from swarmpy.plan.access.commands import check_volume
 lazy from swarmpy.plan.access.view import Visibility
 
 TAR = "application/x-tar"
@@ -42,7 +40,6 @@ MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
 _ARCHIVE_FRAME = 1
 _EVENT_FRAME = 2
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{1,254}")
-_RENEWAL = "volume renewal started"
 REMOVED = "volume removed"
 FORGOTTEN = "volume forgotten"
 """The audit phrases of a removal, and of one that drops only the record of a volume."""
@@ -144,7 +141,6 @@ class VolumesApi:
                 Target.VOLUME,
                 audit="volume import started",
             ),
-            Route("POST", "/swarmpy/v1/services/{id}/renew-volumes", self.renew, DEPLOY, audit=_RENEWAL),
             Route("POST", "/swarmpy/v1/nodes/{id}/move-volumes", self.move_all, audit="volume moves started"),
         ]
 
@@ -291,22 +287,6 @@ class VolumesApi:
                 params, node, archive, stop=stop, snapshot=_wants_snapshot(request)
             )
         return render.json_response({"name": name, "node": _node(node)} | _remarks(kept))
-
-    async def renew(self, request: web.Request) -> web.Response:
-        """Empty a service's unnamed volumes, after a snapshot. Its tasks stop meanwhile."""
-        control = self._context.unfiltered_control()
-        with plain_errors():
-            seen = lookup.service(await self._context.control().read_state(), request.match_info["id"])
-            state = await control.read_state()
-            volumes = volumes_to_renew(state, lookup.service(state, seen.id))
-            if (user := restricted_user()) is not None:
-                for volume, _ in volumes:
-                    check_volume(state, user, volume.name)
-            await audit(request, service=seen.name)
-            kept = await renewal.renew(control, self._context.new_id(), volumes)
-        return render.json_response(
-            {"paths": sorted({mount.target for _, mount in volumes})} | _remarks(kept)
-        )
 
     async def _import_target(self, request: web.Request) -> Node:
         """Return the requested node, or else the volume's, or else this one."""

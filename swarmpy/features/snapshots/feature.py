@@ -10,6 +10,7 @@ lazy from swarmpy.api.router import Handlers
 lazy from swarmpy.features.images.port import BlobStore
 lazy from swarmpy.features.snapshots.agent.handlers import SnapshotHandlers
 lazy from swarmpy.features.snapshots.api.handlers import SnapshotsApi
+lazy from swarmpy.features.snapshots.api.renewal import RenewalApi
 lazy from swarmpy.features.snapshots.api.restores import RestoresApi
 lazy from swarmpy.features.snapshots.api.volume_field import SNAPSHOT
 lazy from swarmpy.features.snapshots.leader.part import SnapshotsPart
@@ -91,4 +92,8 @@ class Snapshots(Feature):
         def restic() -> Restic:
             return self._restic().in_cluster(api.unfiltered_control)
 
-        return [SnapshotsApi(api, restic), RestoresApi(api, restic, self._blobs, self._files)]
+        return [
+            SnapshotsApi(api, restic),
+            RestoresApi(api, restic, self._blobs, self._files),
+            RenewalApi(api),
+        ]

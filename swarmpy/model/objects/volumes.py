@@ -104,6 +104,11 @@ class VolumeRestore(StrictStruct, frozen=True, kw_only=True):
     copy: int = 0
     """The number of the target's local copy, if that is read because the snapshot is not stored."""
 
+    @property
+    def empties(self) -> bool:
+        """Whether it reads nothing, and leaves the volume empty."""
+        return not self.snapshot and not self.copy
+
 
 class PastRestore(StrictStruct, frozen=True, kw_only=True, gc=False):
     """When a restore ended (cluster time, ns), and when the snapshot that it read was taken."""

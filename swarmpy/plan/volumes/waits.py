@@ -131,10 +131,11 @@ def for_missing(state: ClusterState, volume: Volume) -> Wait:
 def for_restore(volume: Volume) -> Wait:
     """Return the wait for a volume's restore from a snapshot."""
     assert volume.restore is not None
+    action = "emptied" if volume.restore.empties else "restored from a snapshot"
     if not volume.restore.error:
-        return Wait(f"volume {volume.name}, which is being restored from a snapshot")
+        return Wait(f"volume {volume.name}, which is being {action}")
     return Wait(
-        f"volume {volume.name}, which could not be restored from its snapshot yet",
+        f"volume {volume.name}, which could not be {action} yet",
         f"{volume.restore.error}; or give up with "
         f"'swarmpy snapshot restore --cancel --from {volume.node_name} {volume.name}'",
         is_complete=True,

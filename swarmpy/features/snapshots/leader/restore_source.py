@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+lazy import tarfile
 
 from swarmpy.features.snapshots.port.gateway import Gateway, Grant
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
@@ -16,7 +17,7 @@ from swarmpy.model.streams.volumes import RESTORE, WRITE_BACK, ImportParams, Res
 from swarmpy.ports import Body, Stream
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, open_call
-from swarmpy.streams.volume_copy import expect
+from swarmpy.streams.volume_copy import expect, open_import
 
 
 @asynccontextmanager
@@ -53,6 +54,13 @@ async def readable(
             raise FailedPrecondition(with_cause(error.message, access)) from None
 
 
+def _empty_archive() -> bytes:
+    """Return an archive of a folder like that of a new volume."""
+    top = tarfile.TarInfo(".")
+    top.type, top.mode = tarfile.DIRTYPE, 0o755
+    return top.tobuf() + bytes(2 * tarfile.BLOCKSIZE)
+
+
 @asynccontextmanager
 async def staged(
     leader: LeaderContext,
@@ -68,6 +76,11 @@ async def staged(
 
     `report` gets the bytes that were read. With `as_copy`, the stream awaits `holds`. Raises ClusterError.
     """
+    if restore.empties:
+        async with open_import(leader.open_stream, node, target) as archive:
+            await archive.write(_empty_archive())
+            yield await archive.finish()
+        return
     if restore.copy:
         request = WriteBackParams(copy=restore.copy, target=target)
         async with open_call(leader.open_stream, node, WRITE_BACK, request) as stream:

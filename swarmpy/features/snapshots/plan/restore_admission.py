@@ -6,12 +6,13 @@ from swarmpy.features.snapshots.plan import restore_planner
 from swarmpy.model.commands import (
     AdvanceRestores,
     CancelRestore,
+    EmptyVolumes,
     ReportRestore,
     RestoreVolumes,
     Result,
 )
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
-from swarmpy.model.objects import Volume
+from swarmpy.model.objects import Volume, VolumeRestore
 from swarmpy.model.objects.volumes import PastRestore
 from swarmpy.model.snapshots import is_path
 from swarmpy.plan.admission.cluster import require_node
@@ -29,6 +30,19 @@ from swarmpy.state.cluster_state import ClusterState
 
 def _admit_request(now: int, state: ClusterState, command: RestoreVolumes) -> Admitted:
     return request(now, state, command), Result()
+
+
+def _admit_empty(now: int, state: ClusterState, command: EmptyVolumes) -> Admitted:
+    """The restores count as written, so the tasks wait until the last of them has ended."""
+    changes: list[Change] = []
+    blank = VolumeRestore(id=command.id, snapshot="", taken_at=now, overwrite=True, written=True, since=now)
+    for node_id, names in command.names.items():
+        for name in names:
+            volume = require_hold(now, state, name, node_id, command.holder)
+            _check_idle(state, volume)
+            restore = replace(blank, name=name, target=node_id)
+            changes.append(Put(replace(volume, hold=None, restore=restore), "it is renewed"))
+    return changes, Result()
 
 
 def _admit_cancel(_now: int, state: ClusterState, command: CancelRestore) -> Admitted:
@@ -219,6 +233,7 @@ def _complete_bind(state: ClusterState, old: Volume, new: Volume, restore_id: st
 
 COMMANDS = (
     Declaration(RestoreVolumes, _admit_request, Permission.OWN_DATA, audit=ROUTINE),
+    Declaration(EmptyVolumes, _admit_empty, gated="renewals of volumes", audit=ROUTINE),
     Declaration(CancelRestore, _admit_cancel, Permission.OWN_DATA, audit=ROUTINE),
     Declaration(AdvanceRestores, _admit_advance, audit=ROUTINE),
     Declaration(ReportRestore, _admit_report, audit=ROUTINE),
