@@ -6,7 +6,6 @@
 import asyncio
 from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import chain
 from typing import TYPE_CHECKING, Literal, Protocol
 
 from swarmpy.model.choices import OPTIONAL_SNAPSHOT
@@ -14,7 +13,7 @@ from swarmpy.model.commands import AnyCommand, Result, StartSnapshot
 from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.ids import derive_id
 from swarmpy.model.labels.snapshots import RELEASE_LABEL
-from swarmpy.model.objects import Node, Snapshot, SnapshotScope, VolumeSnapshot
+from swarmpy.model.objects import BindSource, Node, Snapshot, SnapshotScope, Volume, VolumeSnapshot
 from swarmpy.model.snapshots import is_path
 from swarmpy.model.storage import bound_path
 from swarmpy.model.streams import snapshots as ss
@@ -168,7 +167,7 @@ def ways_back_since(before: ClusterState, state: ClusterState, names: Container[
             latest |= {key: run.id for key in run.keys if key[0] in names}
     for key, snapshot_id in latest.items():
         record = record_of(before, *key)
-        others = chain(before.volumes_named(key[0]), before.bind_sources_at(key[0]))
+        others: list[Volume | BindSource] = [*before.volumes_named(key[0]), *before.bind_sources_at(key[0])]
         if not (record and record.users) and any(one.users for one in others):
             yield copies.stored_note(state, key, snapshot_id)
         else:
