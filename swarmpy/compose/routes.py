@@ -11,12 +11,11 @@ from swarmpy.compose.readers import Section
 from swarmpy.model.labels import routes
 
 KEY = "x-routes"
-_SWITCHES = ("https-redirect", "strip-path", "sticky", "maintenance", "compress", "dotfiles")
 _texts = readers.sequence(readers.string, single=True)
 _options = readers.record(
     dict.fromkeys(routes.OPTIONS, readers.string)
     | dict.fromkeys(routes.REPEATABLE, _texts)
-    | dict.fromkeys(_SWITCHES, readers.boolean),
+    | dict.fromkeys(routes.SWITCHES, readers.boolean),
     "host",
 )
 

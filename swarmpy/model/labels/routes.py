@@ -6,7 +6,7 @@ Every value that reaches the proxy's configuration is matched against a list of 
 import re
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, get_origin
 lazy from ipaddress import ip_network
 
 from swarmpy.model.labels import ROUTES_LABEL
@@ -23,10 +23,6 @@ MAX_LIST = 100
 """Values of an option that can be repeated."""
 MAX_REQUESTS = 10_000
 NONE = "none"
-RESTRICTIONS = {"allow": "all", "basic-auth": NONE, "deny": NONE, "rate-limit": NONE}
-"""The options that a route keeps when a flag gives it again, each with the value that lifts it."""
-PROTECTIONS = ("allow", "basic-auth", "deny")
-"""The restrictions that a stack's route also keeps when a file omits them."""
 DEFAULT_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT = 300, 24 * 3600
 DEFAULT_HOLD_TIMEOUT, MAX_HOLD_TIMEOUT = 30, 300
 ANY_HOST = "*"
@@ -47,137 +43,6 @@ NOT_HTTP = frozenset(
     {21, 22, 25, 53, 110, 143, 465, 587, 993, 995, 1883, 2222, 3306, 5432, 5672, 6379, 27017}
 )
 """The usual ports of SSH, mail, databases and brokers. A route gets one only if it names it."""
-
-
-class Route(NamedTuple):
-    """Sends the requests for `host` whose path begins with the segments of `path` to a service."""
-
-    host: str
-    """In lower case. `*.example.com` matches exactly one more label, and ANY_HOST whatever has no route."""
-    path: str = "/"
-    port: int = 0
-    """The tasks' port, or 0 for the only one that their image exposes."""
-    tls: str = AUTO
-    secret: str = ""
-    """With `tls` SECRET, the name of the secret that holds the certificate chain and its key."""
-    https_redirect: bool = True
-    strip_path: bool = False
-    redirect: str = ""
-    """A host to redirect to, instead of sending requests to the tasks."""
-    protocol: str = "http"
-    """What the tasks speak: "http" (HTTP/1.1), "https" or "h2c" (HTTP/2 without TLS, as for gRPC)."""
-    sticky: bool = False
-    maintenance: bool = False
-    idle_timeout: int = DEFAULT_IDLE_TIMEOUT
-    """Seconds without data after which a request fails. A WebSocket gets at least an hour."""
-    allow: tuple[str, ...] = ()
-    """The client networks (CIDR) that are served; empty for all."""
-    basic_auth: tuple[str, ...] = ()
-    """USER:HASH entries."""
-    health: str = ""
-    """The path, with any query, at which a task is asked whether it is ready. It is sent as it is."""
-    hold_timeout: int = DEFAULT_HOLD_TIMEOUT
-    """Seconds for which a request waits while the route has no task."""
-    compress: bool = False
-    hsts: int = 0
-    """The max-age of Strict-Transport-Security in seconds, or 0 for no such header."""
-    rate_limit: tuple[int, int] | None = None
-    """The requests that one client may send to each node, and in how many seconds."""
-    eject: bool = True
-    """Whether a task that fails while its siblings work stops getting requests, and may be replaced."""
-    max_requests: int = 0
-    """The requests that each node may have in progress with one task, or 0 for any number."""
-    deny: tuple[str, ...] = ()
-    """The client networks (CIDR) that are refused, even if `allow` includes them."""
-    after: str = ""
-    """A service that may have the same address. This route takes effect once that one gives it up."""
-    error_page: str = ""
-    """The path in the service's containers of the HTML file for the proxy's own 502, 503 and 504."""
-    maintenance_page: str = ""
-    """The same for `maintenance`, which otherwise shows the `error_page`."""
-    dotfiles: bool = False
-    """Whether tasks get the requests for `.git`, `.env` and `.env.*` directly below `path`."""
-
-    @property
-    def pages(self) -> tuple[str, ...]:
-        """The paths of the pages that it names."""
-        return tuple(filter(None, (self.error_page, self.maintenance_page)))
-
-    @property
-    def needs_tasks(self) -> bool:
-        """Whether tasks answer its requests, and not the proxy itself."""
-        return not (self.redirect or self.maintenance)
-
-    @property
-    def is_protected(self) -> bool:
-        """Whether some clients are refused."""
-        return bool(self.allow or self.basic_auth or self.deny)
-
-    @property
-    def address(self) -> str:
-        """HOST[/PATH], which is unique in the cluster."""
-        return self.host + self.path.rstrip("/")
-
-    @property
-    def tls_text(self) -> str:
-        """The value of the `tls` option."""
-        return f"{SECRET}:{self.secret}" if self.secret else self.tls
-
-    def port_error(self, exposed: Sequence[int]) -> str:
-        """Return why the route's port is unclear for an image that exposes these TCP ports, or ""."""
-        if self.port or self.redirect or len(exposed) == 1:
-            return ""
-        found = f"several ({', '.join(map(str, exposed))})" if exposed else "none"
-        return (
-            f"route {self.address} names no port, and the image exposes {found}: add the port that the "
-            f"service listens on, as in {self.address},port={likely_port(exposed) or 8080}"
-        )
-
-
-class Settings(NamedTuple):
-    """The cluster's route settings."""
-
-    http_port: int = 80
-    https_port: int = 443
-    trusted_proxies: tuple[str, ...] = ()
-    """Networks (CIDR) whose X-Forwarded headers are believed."""
-    proxy_protocol: tuple[str, ...] = ()
-    """Networks (CIDR) whose connections begin with a PROXY protocol header."""
-    trusted_hops: int = 1
-    """Which address in a trusted X-Forwarded-For is the client's, counted from the end."""
-    max_header_size: int = 64 * 1024
-    """Bytes of a request's or a response's headers."""
-    forwarded_host: bool = False
-    """Whether tasks get a trusted proxy's X-Forwarded-Host, instead of one with the request's Host."""
-    dashboard: str = ""
-    """The dashboard's address as a route, or "" while it is off."""
-
-    @property
-    def dashboard_route(self) -> Route | None:
-        """The dashboard's host, with its `tls` and `allow`."""
-        return parse(self.dashboard)[0] if self.dashboard else None
-
-    def origin(self, host: str, *, secure: bool) -> str:
-        """Return SCHEME://HOST, with the port unless it is the usual one."""
-        scheme, port, usual = ("https", self.https_port, 443) if secure else ("http", self.http_port, 80)
-        return f"{scheme}://{host}{'' if port == usual else f':{port:d}'}"
-
-    def url(self, route: Route) -> str:
-        """Return the URL of a route."""
-        return self.origin(route.host, secure=route.tls != OFF) + route.path.rstrip("/")
-
-
-def best_host(name: str, hosts: Container[str]) -> str:
-    """Return the one of the routes' `hosts` that serves a name, or ""."""
-    return next((host for host in (name, f"*.{name.partition('.')[2]}", ANY_HOST) if host in hosts), "")
-
-
-def serving(routes: Sequence[Route], wanted: Route) -> Route | None:
-    """Return the one of `routes` that gets the requests for the address of `wanted`."""
-    host = best_host(wanted.host, {route.host for route in routes})
-    path = wanted.path.rstrip("/") + "/"
-    matching = (one for one in routes if one.host == host and path.startswith(one.path.rstrip("/") + "/"))
-    return max(matching, key=lambda route: len(route.path), default=None)
 
 
 def _quoted(text: str) -> str:
@@ -334,37 +199,193 @@ def _user(text: str) -> str:
     return text
 
 
-_OPTIONS: dict[str, Callable[[str], Any]] = {
-    "host": lambda text: text if text == ANY_HOST else parse_host(text),
-    "path": _path,
-    "port": parse_port,
-    "tls": _tls,
-    "https-redirect": _switch,
-    "strip-path": _switch,
-    "redirect": parse_host,
-    "protocol": _protocol,
-    "sticky": _switch,
-    "maintenance": _switch,
-    "idle-timeout": _idle_timeout,
-    "allow": _network,
-    "basic-auth": _user,
-    "health": _health,
-    "hold-timeout": _hold_timeout,
-    "compress": _switch,
-    "hsts": _hsts,
-    "rate-limit": _rate_limit,
-    "eject": _switch,
-    "max-requests": _max_requests,
-    "deny": _network,
-    "after": _service_name,
-    "error-page": _page,
-    "maintenance-page": _page,
-    "dotfiles": _switch,
+def _route_host(text: str) -> str:
+    return text if text == ANY_HOST else parse_host(text)
+
+
+def _plain_text(value: object) -> str:
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def _seconds_text(seconds: int) -> str:
+    return f"{seconds}s"
+
+
+def _hsts_text(seconds: int) -> str:
+    return f"{seconds}s" if seconds % _DAY else f"{seconds // _DAY}d"
+
+
+def _rate_text(limit: tuple[int, int]) -> str:
+    return f"{limit[0]}/{next(unit for unit, seconds in _PERIODS.items() if seconds == limit[1])}"
+
+
+class Option(NamedTuple):
+    """Makes a field of `Route` an option. A tuple's option can be repeated, and a bool's is a switch."""
+
+    parse: Callable[[str], Any]
+    """Reads one value. Raises ValueError."""
+    format: Callable[[Any], str] = _plain_text
+    editable: bool = False
+    """See EDITABLE."""
+    lift: str = ""
+    """See RESTRICTIONS."""
+    protects: bool = False
+    """See PROTECTIONS."""
+
+
+class Route(NamedTuple):
+    """Sends the requests for `host` whose path begins with the segments of `path` to a service."""
+
+    host: Annotated[str, Option(_route_host)]
+    """In lower case. `*.example.com` matches exactly one more label, and ANY_HOST whatever has no route."""
+    path: Annotated[str, Option(_path)] = "/"
+    port: Annotated[int, Option(parse_port)] = 0
+    """The tasks' port, or 0 for the only one that their image exposes."""
+    tls: Annotated[str, Option(_tls)] = AUTO
+    secret: str = ""
+    """With `tls` SECRET, the name of the secret that holds the certificate chain and its key."""
+    https_redirect: Annotated[bool, Option(_switch)] = True
+    strip_path: Annotated[bool, Option(_switch)] = False
+    redirect: Annotated[str, Option(parse_host)] = ""
+    """A host to redirect to, instead of sending requests to the tasks."""
+    protocol: Annotated[str, Option(_protocol)] = "http"
+    """What the tasks speak: "http" (HTTP/1.1), "https" or "h2c" (HTTP/2 without TLS, as for gRPC)."""
+    sticky: Annotated[bool, Option(_switch)] = False
+    maintenance: Annotated[bool, Option(_switch, editable=True)] = False
+    idle_timeout: Annotated[int, Option(_idle_timeout, _seconds_text)] = DEFAULT_IDLE_TIMEOUT
+    """Seconds without data after which a request fails. A WebSocket gets at least an hour."""
+    allow: Annotated[tuple[str, ...], Option(_network, lift="all", protects=True)] = ()
+    """The client networks (CIDR) that are served; empty for all."""
+    basic_auth: Annotated[tuple[str, ...], Option(_user, lift=NONE, protects=True)] = ()
+    """USER:HASH entries."""
+    health: Annotated[str, Option(_health)] = ""
+    """The path, with any query, at which a task is asked whether it is ready. It is sent as it is."""
+    hold_timeout: Annotated[int, Option(_hold_timeout, _seconds_text)] = DEFAULT_HOLD_TIMEOUT
+    """Seconds for which a request waits while the route has no task."""
+    compress: Annotated[bool, Option(_switch)] = False
+    hsts: Annotated[int, Option(_hsts, _hsts_text)] = 0
+    """The max-age of Strict-Transport-Security in seconds, or 0 for no such header."""
+    rate_limit: Annotated[tuple[int, int] | None, Option(_rate_limit, _rate_text, lift=NONE)] = None
+    """The requests that one client may send to each node, and in how many seconds."""
+    eject: Annotated[bool, Option(_switch)] = True
+    """Whether a task that fails while its siblings work stops getting requests, and may be replaced."""
+    max_requests: Annotated[int, Option(_max_requests, editable=True)] = 0
+    """The requests that each node may have in progress with one task, or 0 for any number."""
+    deny: Annotated[tuple[str, ...], Option(_network, lift=NONE, protects=True)] = ()
+    """The client networks (CIDR) that are refused, even if `allow` includes them."""
+    after: Annotated[str, Option(_service_name)] = ""
+    """A service that may have the same address. This route takes effect once that one gives it up."""
+    error_page: Annotated[str, Option(_page, editable=True)] = ""
+    """The path in the service's containers of the HTML file for the proxy's own 502, 503 and 504."""
+    maintenance_page: Annotated[str, Option(_page, editable=True)] = ""
+    """The same for `maintenance`, which otherwise shows the `error_page`."""
+    dotfiles: Annotated[bool, Option(_switch, editable=True)] = False
+    """Whether tasks get the requests for `.git`, `.env` and `.env.*` directly below `path`."""
+
+    @property
+    def pages(self) -> tuple[str, ...]:
+        """The paths of the pages that it names."""
+        return tuple(filter(None, (self.error_page, self.maintenance_page)))
+
+    @property
+    def needs_tasks(self) -> bool:
+        """Whether tasks answer its requests, and not the proxy itself."""
+        return not (self.redirect or self.maintenance)
+
+    @property
+    def is_protected(self) -> bool:
+        """Whether some clients are refused."""
+        return any(getattr(self, key.replace("-", "_")) for key in PROTECTIONS)
+
+    @property
+    def address(self) -> str:
+        """HOST[/PATH], which is unique in the cluster."""
+        return self.host + self.path.rstrip("/")
+
+    @property
+    def tls_text(self) -> str:
+        """The value of the `tls` option."""
+        return f"{SECRET}:{self.secret}" if self.secret else self.tls
+
+    def port_error(self, exposed: Sequence[int]) -> str:
+        """Return why the route's port is unclear for an image that exposes these TCP ports, or ""."""
+        if self.port or self.redirect or len(exposed) == 1:
+            return ""
+        found = f"several ({', '.join(map(str, exposed))})" if exposed else "none"
+        return (
+            f"route {self.address} names no port, and the image exposes {found}: add the port that the "
+            f"service listens on, as in {self.address},port={likely_port(exposed) or 8080}"
+        )
+
+
+class Settings(NamedTuple):
+    """The cluster's route settings."""
+
+    http_port: int = 80
+    https_port: int = 443
+    trusted_proxies: tuple[str, ...] = ()
+    """Networks (CIDR) whose X-Forwarded headers are believed."""
+    proxy_protocol: tuple[str, ...] = ()
+    """Networks (CIDR) whose connections begin with a PROXY protocol header."""
+    trusted_hops: int = 1
+    """Which address in a trusted X-Forwarded-For is the client's, counted from the end."""
+    max_header_size: int = 64 * 1024
+    """Bytes of a request's or a response's headers."""
+    forwarded_host: bool = False
+    """Whether tasks get a trusted proxy's X-Forwarded-Host, instead of one with the request's Host."""
+    dashboard: str = ""
+    """The dashboard's address as a route, or "" while it is off."""
+
+    @property
+    def dashboard_route(self) -> Route | None:
+        """The dashboard's host, with its `tls` and `allow`."""
+        return parse(self.dashboard)[0] if self.dashboard else None
+
+    def origin(self, host: str, *, secure: bool) -> str:
+        """Return SCHEME://HOST, with the port unless it is the usual one."""
+        scheme, port, usual = ("https", self.https_port, 443) if secure else ("http", self.http_port, 80)
+        return f"{scheme}://{host}{'' if port == usual else f':{port:d}'}"
+
+    def url(self, route: Route) -> str:
+        """Return the URL of a route."""
+        return self.origin(route.host, secure=route.tls != OFF) + route.path.rstrip("/")
+
+
+def best_host(name: str, hosts: Container[str]) -> str:
+    """Return the one of the routes' `hosts` that serves a name, or ""."""
+    return next((host for host in (name, f"*.{name.partition('.')[2]}", ANY_HOST) if host in hosts), "")
+
+
+def serving(routes: Sequence[Route], wanted: Route) -> Route | None:
+    """Return the one of `routes` that gets the requests for the address of `wanted`."""
+    host = best_host(wanted.host, {route.host for route in routes})
+    path = wanted.path.rstrip("/") + "/"
+    matching = (one for one in routes if one.host == host and path.startswith(one.path.rstrip("/") + "/"))
+    return max(matching, key=lambda route: len(route.path), default=None)
+
+
+_OPTIONS: dict[str, Option] = {
+    name.replace("_", "-"): annotation.__metadata__[0]
+    for name, annotation in Route.__annotations__.items()
+    if get_origin(annotation) is Annotated
 }
+_DEFAULTS = {name.replace("_", "-"): value for name, value in Route._field_defaults.items()}
 OPTIONS = tuple(_OPTIONS)
-REPEATABLE = ("allow", "basic-auth", "deny")
-EDITABLE = ("maintenance", "max-requests", "error-page", "maintenance-page", "dotfiles", *RESTRICTIONS)
+REPEATABLE = tuple(key for key, value in _DEFAULTS.items() if value == ())
+SWITCHES = tuple(key for key, value in _DEFAULTS.items() if isinstance(value, bool))
+RESTRICTIONS = {key: option.lift for key, option in sorted(_OPTIONS.items()) if option.lift}
+"""The options that a route keeps when a flag gives it again, each with the value that lifts it."""
+PROTECTIONS = tuple(key for key in RESTRICTIONS if _OPTIONS[key].protects)
+"""The restrictions that refuse clients. A stack's route also keeps them when a file omits them."""
+EDITABLE = (*(key for key, option in _OPTIONS.items() if option.editable), *RESTRICTIONS)
 """The options that, given without any other, change an existing route instead of replacing it."""
+
+
+def reset_text(key: str) -> str:
+    """Return the value that gives one of the EDITABLE options its default."""
+    if key in SWITCHES:
+        return _plain_text(_DEFAULTS[key])
+    return RESTRICTIONS.get(key, NONE)
 
 
 def parse_route(text: str) -> Route:
@@ -394,7 +415,7 @@ def from_options(options: Iterable[tuple[str, str]]) -> Route:
             values.pop(name, None)
             continue
         try:
-            value = _OPTIONS[key](text)
+            value = _OPTIONS[key].parse(text)
         except ValueError as error:
             raise ValueError(str(error) if key in ("host", "path") else f"{key}: {error}") from None
         if key in REPEATABLE:
@@ -489,19 +510,9 @@ def options_of(route: Route) -> list[tuple[str, str]]:
         value = route.tls_text if key == "tls" else getattr(route, name)
         if key in REPEATABLE:
             options += ((key, item) for item in value)
-        elif value != Route._field_defaults[name]:
-            options.append((key, _format_value(key, value)))
+        elif value != _DEFAULTS[key]:
+            options.append((key, _OPTIONS[key].format(value)))
     return options
-
-
-def _format_value(key: str, value: Any) -> str:
-    if key == "rate-limit":
-        return f"{value[0]}/{next(unit for unit, seconds in _PERIODS.items() if seconds == value[1])}"
-    if key == "hsts" and value % _DAY == 0:
-        return f"{value // _DAY}d"
-    if key in ("idle-timeout", "hold-timeout", "hsts"):
-        return f"{value}s"
-    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def format_routes(routes: Iterable[Route], lifts: Mapping[str, Iterable[str]] | None = None) -> str:

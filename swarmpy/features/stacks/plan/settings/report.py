@@ -18,12 +18,6 @@ from swarmpy.plan.settings.routes import NO_SETTING, options
 from swarmpy.plan.settings.specs import routes_in
 from swarmpy.state.cluster_state import ClusterState
 
-_DEFAULTS = dict.fromkeys(routes.EDITABLE, NONE) | {
-    "maintenance": "false",
-    "dotfiles": "false",
-    "allow": "all",
-}
-"""The values that reset an option which `--route-add` can change by itself."""
 _VARIABLE = "TaskTemplate.ContainerSpec.Env["
 
 
@@ -95,7 +89,7 @@ def _of_address(
             continue
         command = remove
         if service and key in routes.EDITABLE and not is_lift:
-            ending = routes.RESTRICTIONS.get(key) or "".join(in_file.get(key, ())) or _DEFAULTS[key]
+            ending = routes.RESTRICTIONS.get(key) or "".join(in_file.get(key, ())) or routes.reset_text(key)
             command = (
                 f"swarmpy service update --route-add {shlex.quote(f'{address},{key}={ending}')} {service}"
             )
@@ -108,7 +102,7 @@ def _of_address(
 def _option(key: str, values: tuple[str, ...]) -> str:
     if values:
         return key if key in PROTECTIONS else f"{key}={values[0]}"
-    return f"{key}={_DEFAULTS.get(key, 'its default')}"
+    return f"{key}={routes.reset_text(key) if key in routes.EDITABLE else 'its default'}"
 
 
 def notes(service: str, before: list[Item], after: list[Item]) -> Iterator[str]:
