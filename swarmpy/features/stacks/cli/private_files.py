@@ -23,7 +23,6 @@ from swarmpy.features.images.plan import instructions
 from swarmpy.features.stacks.cli import git
 from swarmpy.model.choices import PUBLIC_FILE
 from swarmpy.model.labels.private_files import LABEL, MAX_NAMES, from_labels, name_of
-from swarmpy.model.project_mounts import below
 from swarmpy.model.storage import is_system_path
 from swarmpy.model.text import decode_text, first_few
 
@@ -50,7 +49,7 @@ def find(project: compose.Project, stack: str, services: Sequence[Spec] = ()) ->
         mounts = spec["TaskTemplate"]["ContainerSpec"].get("Mounts", ())
         sources = (os.path.realpath(one["Source"]) for one in mounts if one["Type"] == "bind")
         for folder in (source for source in sources if not is_system_path(source)):
-            inside = {below(path, folder) for path in files} - {""}
+            inside = {os.path.relpath(path, folder) for path in files if path.startswith(f"{folder}/")}
             if inside and (paths := sorted(inside - git.tracked_files(folder))):
                 yield Copy(spec["Name"], None, paths, [path for path in paths if name_of(path) != ".env"])
     scope = Scope(project.model, stack)
