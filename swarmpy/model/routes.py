@@ -9,6 +9,8 @@ CANARY_SUFFIX = ".canary"
 """Ends the name of the backend for a route's canary tasks."""
 NO_REQUESTS, ALL_REQUESTS = -1, 101
 """Shares that, unlike 0 and 100, also apply to previews and to sticky clients."""
+SELF_CHECK_PREFIX = "swarmpy-"
+"""Begins the HTTP-01 tokens of the leader's self-check, which need no announcement."""
 TRANSFER_STALL = 30.0
 """Seconds without progress after which an upload or a download no longer keeps its task running."""
 STREAM_GRACE = 2.0
@@ -57,6 +59,8 @@ class Backend:
     """The content of the route's own pages. Where one is empty, the proxy's is shown."""
     private_files: tuple[str, ...] = ()
     """See `ServiceEntry.private_files`."""
+    cookie_key: str = field(default="", repr=False)
+    """See `ServiceEntry.cookie_key`."""
 
     @property
     def pools(self) -> dict[str, tuple[Server, ...]]:
@@ -97,9 +101,7 @@ class Certificates:
     pems: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     """By a route's host, which may be a wildcard: the certificate chain and its private key, as PEM."""
     acme_thumbprint: str = ""
-    """The ACME account key's thumbprint (base64url). With it, the proxy answers the HTTP-01 challenge for any
-    token on the hosts with `tls=auto`.
-    """
+    """The ACME account key's thumbprint (base64url). With it, the proxy answers HTTP-01 challenges."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +120,8 @@ class ProxyConfig:
     """Whether it does the same as while `draining`, because it is cut off from something that tasks need."""
     refusing: bool = False
     """Whether it refuses connections, so that clients try another node."""
+    acme_tokens: frozenset[str] | None = None
+    """The cluster's HTTP-01 tokens. None if the leader does not announce them, so that any may be one."""
 
     @property
     def refused_ports(self) -> frozenset[int]:

@@ -88,6 +88,8 @@ class Site:
         """By port, the path whose behaviour a task has for every request."""
         self.fatal: list[str] = []
         """The methods of the requests for /die, which a task reads and never answers."""
+        self.challenges: list[tuple[str, set[str]]] = []
+        """The path, query and header names of the requests for the ACME token that tasks know."""
         self._runner = web.ServerRunner(
             web.Server(self._handle, max_line_size=2**18, max_field_size=2**18, max_headers=1000),
             shutdown_timeout=0.1,
@@ -128,6 +130,9 @@ class Site:
                 request.transport.get_extra_info("socket").setsockopt(*linger)
             request.transport.abort()
             return web.Response()
+        if request.path.endswith("/acme-challenge/mail"):
+            self.challenges.append((request.path_qs, {key.lower() for key in request.headers}))
+            return web.Response(text="mail.its-own_key\n")
         if request.path == "/page":
             cookies = [
                 ("Set-Cookie", f"c{n}={'x' * 3900}") for n in range(int(request.query.get("cookies", 0)))
@@ -158,6 +163,8 @@ class Site:
         response = web.json_response(
             {**seen, "task": task, "path": request.raw_path, "size": len(await request.content.read())}
         )
+        for header in request.query.getall("header", ()):
+            response.headers.add(*header.split(":", 1))
         if "close" in request.query:
             response.force_close()
         return response

@@ -2,17 +2,22 @@
 
 import asyncio
 import json
+from contextlib import asynccontextmanager
 from importlib.metadata import Distribution
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.features.routes.adapter.acme import AcmeClient, client
 from swarmpy.features.routes.leader import certificates as issuer
 from swarmpy.features.routes.plan import certificates, orders
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import UpdateAcme
+from swarmpy.model.streams.traffic import ANNOUNCE_TOKEN
 from swarmpy.pki import server_certs
+from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.state.changes import Put
 from tests.contracts.boulder import Boulder
 from tests.contracts.loopback_servers import serve, server_identity, stop
 from tests.features.routes.certificate_harness import HOST, Routed
@@ -33,6 +38,8 @@ class Client(AcmeClient):
 
     async def answer(self, account, challenge):
         assert bool(self.cluster.records) == challenge.endswith("dns-01")
+        assert bool(self.cluster.tokens) == challenge.endswith("http-01"), "the proxies must have it by now"
+        self.cluster.tokens.clear()
         await super().answer(account, challenge)
         if self.cluster.dies:
             self.cluster.dies = False
@@ -43,6 +50,16 @@ class Cluster(Routed):
     def __init__(self, ca, **settings):
         super().__init__(email=None, agreed=True, **settings)
         self.ca, self.records, self.dead, self.dies = ca, set(), [], False
+        self.tokens = []
+        self.put(Put(replace(self.state.cluster, feature_level=FEATURE_LEVEL)))
+
+    @asynccontextmanager
+    async def open_stream(self, _node, _kind, params):
+        async def recv():
+            self.tokens.append(ANNOUNCE_TOKEN.decode_request(params).token)
+            return {}
+
+        yield SimpleNamespace(recv=recv)
 
     def configure(self, **settings):
         key = server_certs.new_key()
@@ -67,7 +84,9 @@ class Cluster(Routed):
 
         self.now = max(self.now, orders.next_step(self.now, self.state, self.item()).at)
         clock = SimpleNamespace(now=lambda: self.now)
-        context = LeaderContext(self, submit, open_stream=None, now=None, clock=clock, entropy=None)
+        context = LeaderContext(
+            self, submit, open_stream=self.open_stream, now=None, clock=clock, entropy=None
+        )
         leader = issuer.CertificateIssuer(context, None, Client(self))
         await leader._run_step(self.state, orders.next_step(self.now, self.state, self.item()))
         return self.item()

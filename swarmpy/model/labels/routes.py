@@ -298,6 +298,16 @@ class Route(NamedTuple):
         return any(getattr(self, key.replace("-", "_")) for key in PROTECTIONS)
 
     @property
+    def is_private(self) -> bool:
+        """Whether only chosen clients are served, so that no shared cache may keep a response."""
+        return self._replace(deny=()).is_protected
+
+    @property
+    def is_https_only(self) -> bool:
+        """Whether tasks get no request that came over plain HTTP."""
+        return self.tls != OFF and self.https_redirect
+
+    @property
     def address(self) -> str:
         """HOST[/PATH], which is unique in the cluster."""
         return self.host + self.path.rstrip("/")

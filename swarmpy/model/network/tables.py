@@ -100,6 +100,8 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """Set with all routes, because a node of the previous release serves their dotfiles without it."""
     private_files: tuple[str, ...] = ()
     """The names for which its routes answer 404; see `model.labels.private_files`."""
+    cookie_key: str = ""
+    """For a clone's service, the secret from which the cookies that replace its password are derived."""
 
 
 def compose_name(stack: str, service: str, slot: str) -> str:
@@ -122,6 +124,8 @@ class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     """The IDs of the nodes that are drained or shutting down."""
     logs_senders: bool = False
     """Has no effect. It is part of the digest of the tables that have `ServiceEntry.full_routes`."""
+    announces_tokens: bool = False
+    """Whether the leader announces its HTTP-01 tokens, which that of the previous release does not."""
 
 
 class PublishedPort(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):

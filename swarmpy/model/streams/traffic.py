@@ -211,9 +211,17 @@ class ProxyStatus(msgspec.Struct, frozen=True):
     problem: str = ""
 
 
+class AcmeToken(msgspec.Struct, frozen=True):
+    """An HTTP-01 token that the proxies must answer themselves."""
+
+    token: Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9_-]{1,256}\Z")]
+
+
 READ = NodeCall("traffic.read", Query, Totals, timeout=4.0)
 PROXY_STATUS = NodeCall("proxy.status", Empty, ProxyStatus, timeout=10.0)
 """The node brings its proxy up to date before it answers."""
+ANNOUNCE_TOKEN = NodeCall("proxy.token", AcmeToken, ProxyStatus, timeout=10.0)
+"""The same, once it has given its proxy the token."""
 
 
 class Traffic(msgspec.Struct, frozen=True):

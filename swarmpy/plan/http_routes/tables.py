@@ -6,7 +6,7 @@ from functools import lru_cache
 from msgspec.structs import replace
 
 from swarmpy.model.choices import PUBLIC_FILE
-from swarmpy.model.labels import private_files
+from swarmpy.model.labels import NAMESPACE_LABEL, private_files
 from swarmpy.model.labels.routes import Route, format_routes
 from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
@@ -30,7 +30,11 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
             route._replace(hold_timeout=0) if service.view.is_scaled_to_zero else route
         )
     draining = (one.id for one in state.nodes if is_draining(one))
-    settings = RouteSettings(**cluster_settings(state)._asdict(), draining=tuple(sorted(draining)))
+    settings = RouteSettings(
+        **cluster_settings(state)._asdict(),
+        draining=tuple(sorted(draining)),
+        announces_tokens=gate_is_open(state),
+    )
     return replace(with_service_routes(state, table, routes), routing=settings)
 
 
@@ -44,12 +48,21 @@ def with_service_routes(
         pages = tuple(pages_of(state, state.services[key].view).items())
         entry = _with_label(entry, tuple(own))
         hidden = _private_files(state, state.services[key])
-        entries[key] = replace(entry, pages=pages, hides_dotfiles=True, private_files=hidden)
+        cookie_key = _cookie_key(state, state.services[key])
+        entries[key] = replace(
+            entry, pages=pages, hides_dotfiles=True, private_files=hidden, cookie_key=cookie_key
+        )
     return replace(
         table,
         endpoints=_endpoints(state, table, routes.keys()),
         services=tuple(entries[key] for key in sorted(entries)),
     )
+
+
+def _cookie_key(state: ClusterState, service: Service) -> str:
+    """Return `ServiceEntry.cookie_key`. Unlike a hash in a Compose file, a clone's is not published."""
+    clone = state.clones.get(service.view.labels.get(NAMESPACE_LABEL, ""))
+    return clone.basic_auth if clone and gate_is_open(state) else ""
 
 
 def _private_files(state: ClusterState, service: Service) -> tuple[str, ...]:

@@ -106,6 +106,7 @@ def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
     ingress_affected = old.nodes is not new.nodes  # every node is on the ingress network
     ingress_affected |= bool(old.cluster and new.cluster and old.cluster.spec != new.cluster.spec)
     ingress_affected |= old.choices is not new.choices or gate_is_open(old) != gate_is_open(new)
+    ingress_affected |= old.clones is not new.clones
     for key in changed_ids(old.services, new.services):
         before = old.services.get(key)
         after = new.services.get(key)

@@ -212,7 +212,11 @@ def test_a_file_that_a_service_would_write_to_is_refused(clone):
 def test_a_schedule_stays_suspended_and_a_route_keeps_the_password(clone):
     with pytest.raises(FailedPrecondition, match="stay suspended"):
         edit(clone, label("io.swarmpy.schedule-suspend", "false"), "s_mail")
-    result = edit(clone, label(ROUTES_LABEL, "staging.test,port=80,basic-auth=none; new.test,port=80"))
+    lifted = label(ROUTES_LABEL, "staging.test,port=80,basic-auth=none; new.test,port=80")
+    with pytest.raises(FailedPrecondition, match=r"route staging\.test keeps its password"):
+        edit(clone, lifted)
+    edit(clone, label(ROUTES_LABEL, f"staging.test,port=80,basic-auth={PASSWORD.replace('clone', 'ann')}"))
+    result = edit(clone, lifted)  # which now removes that user
     assert "keeps the password of its clone" in " ".join(result.warnings)
     assert [one.basic_auth for one in view(clone, "s_web").routes] == [(PASSWORD,)] * 2
     service = clone.state.service_named("s_web")

@@ -5,6 +5,7 @@ import asyncio
 from msgspec.structs import replace
 
 from swarmpy.model.routes import Certificates
+from swarmpy.model.streams.traffic import AcmeToken, ProxyStatus
 from swarmpy.sim.runtime.loop import SimLoop
 from tests.features.routes.agent_rig import node, table
 
@@ -50,3 +51,12 @@ async def test_only_a_running_proxy_holds_back_an_acknowledgement(node):
     node.proxy.error = "no answer"
     await node.receive(2, table("t2"))
     assert node.acks[-1] == (1, ())
+
+
+async def test_an_announced_token_is_in_the_proxy_when_the_node_answers(node):
+    plain = table("t1")
+    await node.receive(1, plain)
+    assert node.proxy.config.acme_tokens is None, "a leader of the previous release announces none"
+    await node.receive(2, replace(plain, routing=replace(plain.routing, announces_tokens=True)))
+    assert await node.routes._serve_token(AcmeToken("abc")) == ProxyStatus()
+    assert node.proxy.config.acme_tokens == {"abc"}

@@ -5,7 +5,9 @@ acknowledgements pass through it, because a task may be stopped only when the pr
 """
 
 import asyncio
+import dataclasses
 import logging
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Set
 from contextlib import suppress
 from functools import cached_property
@@ -44,6 +46,8 @@ MAX_RETRY_INTERVAL = 10.0
 """Seconds between attempts after repeated failures."""
 COUNT_TIMEOUT = 2.0
 """Seconds for reading the proxy's counters."""
+KEPT_TOKENS = 1000
+"""The latest HTTP-01 tokens that the proxy answers. Only a few are being validated at any time."""
 
 
 class RouteProxy(AgentPart):
@@ -63,6 +67,7 @@ class RouteProxy(AgentPart):
         """Set after the next pass."""
         self._cache = CertificateCache()
         self._certificates: Certificates | None = None
+        self._tokens = deque[str](maxlen=KEPT_TOKENS)
         self._planned: tuple[NetworkTable, frozenset[str], ProxyConfig] | None = None
         self._backends: BackendCache = {}
         self._settled: tuple[float, ProxyConfig] | None = None
@@ -217,6 +222,8 @@ class RouteProxy(AgentPart):
         lost = self._network.lost_peers
         if self._planned is None or self._planned[0] is not table or self._planned[1] != lost:
             config = proxy_config(table, self._certificates, self._agent.node_id, lost, self._backends)
+            if table.routing and table.routing.announces_tokens:
+                config = dataclasses.replace(config, acme_tokens=frozenset(self._tokens))
             self._planned = table, lost, config
         return self._health.restrict(self._partition.restrict(self._planned[2]))
 
@@ -275,6 +282,7 @@ class RouteProxy(AgentPart):
         return [
             answer(traffic.READ, self._serve_totals),
             answer(traffic.PROXY_STATUS, self._serve_status),
+            answer(traffic.ANNOUNCE_TOKEN, self._serve_token),
             answer(route_health.READ, self._serve_health),
             answer(route_health.PROBE, self._serve_probe),
             handle(ACCESS_LOG, lambda channel, request: access_log.serve(self.proxy, channel, request)),
@@ -287,6 +295,11 @@ class RouteProxy(AgentPart):
         if self.proxy is None or not self.proxy.is_running():
             raise Unavailable("its proxy is not running")
         return await self._health.probe(self.proxy, request)
+
+    async def _serve_token(self, request: traffic.AcmeToken) -> traffic.ProxyStatus:
+        self._tokens.append(request.token)
+        self._planned = None
+        return await self._serve_status(Empty())
 
     async def _serve_status(self, _request: Empty) -> traffic.ProxyStatus:
         if self.proxy is not None:

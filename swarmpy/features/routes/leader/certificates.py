@@ -9,7 +9,7 @@ continues an order first waits for longer than a validation takes.
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -20,12 +20,17 @@ from swarmpy.features.routes.port.acme import Acme, AcmeError, OrderStatus
 from swarmpy.manager.leader_loop import LeaderContext, Watch
 from swarmpy.model.commands import CreateInternalCA, RecordCertificate
 from swarmpy.model.errors import ClusterError
-from swarmpy.model.objects import AcmeAccount, Certificate, InternalCA
+from swarmpy.model.objects import AcmeAccount, Certificate, InternalCA, Node
 from swarmpy.model.specs import SECOND
 from swarmpy.model.specs.dns_provider import DnsProvider
+from swarmpy.model.streams.traffic import ANNOUNCE_TOKEN, AcmeToken
 from swarmpy.pki import server_certs
 from swarmpy.pki.errors import CertificateError
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.calls import call_node
+from swarmpy.streams.fan_out import ask_each
 from swarmpy.streams.task_group import TaskGroup
 
 logger = logging.getLogger(__name__)
@@ -169,7 +174,8 @@ class CertificateIssuer:
         dead: Sequence[str] = (),
     ) -> None:
         """Complete the open order. `dead` are the addresses that did not answer the self-check."""
-        order = _OpenOrder(self._acme, account, item, certificates.dns_provider(state, item.host))
+        provider = certificates.dns_provider(state, item.host)
+        order = _OpenOrder(self._acme, account, item, provider, self._announce)
         try:
             status = await order.complete(resumed=resumed)
             if status.state == "invalid":
@@ -181,6 +187,21 @@ class CertificateIssuer:
             await self._record_failure(state, item, error)
         else:
             await self._record_issued(item, bundle)
+
+    async def _announce(self, token: str) -> None:
+        """Have every proxy answer an HTTP-01 token, which it would otherwise pass to the host's service.
+
+        A node that fails does not stop the order, because the host's DNS records may not lead to it.
+        """
+        state = self._leader.state
+        if not gate_is_open(state):
+            return
+
+        async def tell(node: Node) -> str:
+            return (await call_node(self._leader.open_stream, node, ANNOUNCE_TOKEN, AcmeToken(token))).problem
+
+        for key, problem in (await ask_each(filter(is_reachable, state.nodes), tell)).items():
+            logger.warning("ACME token not announced: node=%s error=%s", state.nodes[key].hostname, problem)
 
     async def _record_issued(self, item: Certificate, bundle: server_certs.Bundle) -> None:
         period = bundle.not_before, bundle.not_after
@@ -205,6 +226,7 @@ class _OpenOrder:
     account: AcmeAccount
     item: Certificate
     provider: DnsProvider | None
+    announce: Callable[[str], Awaitable[None]]
     record: str = ""
     """The TXT value, once the CA has shown it."""
 
@@ -232,7 +254,7 @@ class _OpenOrder:
             if status.state in ("valid", "invalid"):
                 return status
             if status.state == "answer" and not answered:
-                await self._answer(status.challenge)
+                await self._answer(status)
                 answered = True
             elif status.state == "finalize":
                 request = server_certs.signing_request(self.item.order_key, self.item.host)
@@ -253,11 +275,13 @@ class _OpenOrder:
         self.record = status.record or self.record
         return status
 
-    async def _answer(self, challenge: str) -> None:
+    async def _answer(self, status: OrderStatus) -> None:
         if self.provider is not None:
             await self.acme.set_record(self.provider, self.item.host, self.record, present=True)
             await asyncio.sleep(self.provider.propagation_seconds)
-        await self.acme.answer(self.account, challenge)
+        elif status.token:
+            await self.announce(status.token)
+        await self.acme.answer(self.account, status.challenge)
 
     async def _remove_record(self) -> None:
         if self.provider is not None and self.record:

@@ -68,6 +68,7 @@ def _backends(
             error_page=pages.get(route.error_page, b""),
             maintenance_page=pages.get(route.maintenance_page or route.error_page, b""),
             private_files=service.private_files,
+            cookie_key=service.cookie_key,
         )
         found.append(_with_versions(plain, versioned, lost_peers))
     return tuple(found)

@@ -36,6 +36,8 @@ class OrderStatus:
     """The TXT value of the DNS-01 challenge, for as long as the CA shows it."""
     chain: str = ""
     error: str = ""
+    token: str = ""
+    """The token of the HTTP-01 challenge to answer."""
 
 
 class Acme(Protocol):

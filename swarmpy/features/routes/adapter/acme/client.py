@@ -149,7 +149,8 @@ class Session:
             return OrderStatus("invalid", error=f"the CA offers no {kind} challenge for this name")
         unanswered = offered.status == messages.STATUS_PENDING
         reason = _describe(offered.error) if offered.error else ""
-        return OrderStatus("answer" if unanswered else "wait", offered.uri, record, error=reason)
+        token = offered.chall.encode("token") if isinstance(offered.chall, challenges.HTTP01) else ""
+        return OrderStatus("answer" if unanswered else "wait", offered.uri, record, error=reason, token=token)
 
     def answer(self, url: str) -> None:
         """Tell the CA to validate a challenge. The body is `{}` for every type."""

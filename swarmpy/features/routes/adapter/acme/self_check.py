@@ -9,6 +9,7 @@ import aiohttp
 from yarl import URL
 
 from swarmpy.features.routes.port.acme import AcmeError
+from swarmpy.model.routes import SELF_CHECK_PREFIX
 
 TIMEOUT = 5.0
 MAX_ADDRESSES = 16
@@ -39,7 +40,7 @@ async def run(host: str, port: int, thumbprint: str) -> list[str]:
 
 
 async def _request(host: str, address: str, port: int, thumbprint: str) -> AcmeError | None:
-    token = secrets.token_urlsafe(32)
+    token = SELF_CHECK_PREFIX + secrets.token_urlsafe(32)
     url = URL.build(scheme="http", host=address, port=port, path=f"/.well-known/acme-challenge/{token}")
     try:
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(TIMEOUT)) as session:

@@ -14,6 +14,7 @@ that share the slots with a worker from before a reload.
 import re
 from collections.abc import Iterator
 
+from swarmpy.features.routes.adapter.proxy import challenges, protections
 from swarmpy.features.routes.adapter.proxy.syntax import TLS, own_page, page, with_lua, word
 from swarmpy.model.labels.routes import OFF, Route, Settings
 from swarmpy.model.routes import Backend, Server
@@ -158,30 +159,39 @@ def allow_rules(route: Route) -> Iterator[str]:
 def _restrictions(backend: Backend, settings: Settings, directory: str, *, has_table: bool) -> Iterator[str]:
     """Yield the rules by which the proxy answers a request itself."""
     route = backend.route
-    name = word(backend.name)
+    if route.rate_limit and has_table:
+        seconds = route.rate_limit[1]
+        rate = f"gpc0_rate({seconds:d}s)"
+        yield f" stick-table type ipv6 size {MAX_RATED_CLIENTS} expire {2 * seconds:d}s store {rate}"
+    if challenges.takes_foreign(route):
+        yield from _limit_rate(backend, challenges.FOREIGN)
+        yield from challenges.backend_rules(route)
+    yield from protections.cache_rules(route)
     yield from allow_rules(route)
     if route.deny:
         yield from (f" acl denied var(txn.client) -m ip {word(network)}" for network in route.deny)
         yield " http-request deny if denied"
     yield from _redirects(route, settings)
-    if route.rate_limit:
-        requests, seconds = route.rate_limit
-        if has_table:
-            size = MAX_RATED_CLIENTS
-            rate = f"gpc0_rate({seconds:d}s)"
-            yield f" stick-table type ipv6 size {size} expire {2 * seconds:d}s store {rate}"
-        yield f" http-request track-sc2 var(txn.client),ipmask(32,64) table {name}"
-        too_many = page(429, "Too many requests", "Please try again later.")
-        yield f"{too_many} hdr Retry-After {seconds:d} if {{ sc_gpc0_rate(2) ge {requests:d} }}"
-        yield " http-request sc-inc-gpc0(2)"  # so a refused request does not count
+    yield from _limit_rate(backend)
     if route.basic_auth:
-        yield f" http-request auth realm {word(route.host)} unless {{ http_auth({name}) }}"
+        yield from protections.password_rules(backend)
     yield from _hide_private_files(backend)
     if route.maintenance:
         maintenance = page(503, "Down for maintenance", "Please try again in a few minutes.")
         if backend.maintenance_page:
             maintenance = own_page(503, backend.maintenance_page, directory)
         yield f"{maintenance} hdr Retry-After 120 {NO_STORE}"
+
+
+def _limit_rate(backend: Backend, condition: str = "TRUE") -> Iterator[str]:
+    """Yield the rules of `rate-limit`, for the requests that meet a condition."""
+    if backend.route.rate_limit is None:
+        return
+    requests, seconds = backend.route.rate_limit
+    yield f" http-request track-sc2 var(txn.client),ipmask(32,64) table {word(backend.name)} if {condition}"
+    too_many = page(429, "Too many requests", "Please try again later.")
+    yield f"{too_many} hdr Retry-After {seconds:d} if {{ sc_gpc0_rate(2) ge {requests:d} }}"
+    yield f" http-request sc-inc-gpc0(2) if {condition}"  # so a refused request does not count
 
 
 def _path_pattern(path: str) -> str:
@@ -232,7 +242,7 @@ def _rewrites(backend: Backend) -> Iterator[str]:
         yield f" http-request replace-path '^{_path_pattern(path)}/*(.*)' '/\\1'"
         yield f" http-request set-header X-Forwarded-Prefix {path}"
     if route.sticky:  # the value is a hash of the task's address, so it is the same on every node
-        secure = " secure" if _https_only(route) else ""
+        secure = " secure" if route.is_https_only else ""
         yield f" cookie {cookie_name(backend)} insert indirect nocache dynamic httponly{secure}"
         yield f" dynamic-cookie-key {word(backend.name)}"
     if route.compress:
@@ -246,14 +256,10 @@ def _canary_headers(backend: Backend, version: int) -> Iterator[str]:
     """Keep previews out of shared caches, and a sticky client on this canary."""
     yield " http-response set-header Cache-Control no-store if { var(txn.version) -m str preview }"
     if backend.route.sticky:
-        secure = "; Secure" if _https_only(backend.route) else ""
+        secure = "; Secure" if backend.route.is_https_only else ""
         cookie = f"{cookie_name(backend)}-canary={version:d}; path=/; HttpOnly{secure}"
         for header in (f"Set-Cookie '{cookie}'", "Cache-Control private"):
             yield f" http-response add-header {header} if {{ var(txn.version) -m str share }}"
-
-
-def _https_only(route: Route) -> bool:
-    return route.tls != OFF and route.https_redirect
 
 
 def _limit_uploads(name: str, uploads: int, not_held: str) -> Iterator[str]:

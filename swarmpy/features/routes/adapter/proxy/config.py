@@ -12,7 +12,7 @@ from importlib import resources
 from ipaddress import ip_address
 from typing import NamedTuple
 
-from swarmpy.features.routes.adapter.proxy import access_log, dashboard, lent_slots, versions
+from swarmpy.features.routes.adapter.proxy import access_log, challenges, dashboard, lent_slots, versions
 from swarmpy.features.routes.adapter.proxy import backends as route_backends
 from swarmpy.features.routes.adapter.proxy.backends import (
     HOLDS_FILE,
@@ -28,7 +28,6 @@ from swarmpy.features.routes.adapter.proxy.backends import (
 from swarmpy.features.routes.adapter.proxy.syntax import TLS, own_page, page, page_file, with_lua, word
 from swarmpy.model.labels.routes import (
     ANY_HOST,
-    AUTO,
     DEFAULT_IDLE_TIMEOUT,
     HEALTH_PATH,
     MAX_IDLE_TIMEOUT,
@@ -148,6 +147,8 @@ class Renderer:
         shapes = self._shapes | {one.name: _without_servers(one) for one in changed}
         shapes = {one.name: shapes[one.name] for one in config.backends}
         shape = replace(config, backends=tuple(shapes.values()), certificates=None, lost=frozenset())
+        if config.acme_tokens:
+            shape = replace(shape, acme_tokens=frozenset())
         inputs = _Inputs(shape, certificates[ANY_HOST], thumbprint, ipv6, uploads)
         if self._frame is not None and self._frame[0] == inputs:
             frame = self._frame[1]
@@ -224,13 +225,11 @@ def _pages(backends: Iterable[Backend]) -> dict[str, bytes]:
 
 def _static_files(config: ProxyConfig, directory: str, default_certificate: str) -> dict[str, str]:
     """Render the files that take a reload, apart from the main one."""
-    routes = (*(one.route for one in config.backends), config.settings.dashboard_route)
-    ordered = {f"{word(route.host)}\n" for route in routes if route and route.tls == AUTO}
     pages = {pool: one.error_page for one in config.backends if one.error_page for pool in one.pools}
     return {
         "routes.map": _route_map(config),
         "latency.map": "".join(f"0:{bound} {bucket}\n" for bucket, bound in enumerate(LATENCY_BOUNDS_MS)),
-        "acme.list": "".join(sorted(ordered)),
+        challenges.HOSTS_FILE: challenges.hosts(config),
         CERTIFICATES_FILE: f"{word(default_certificate)} default.invalid\n",  # the first is the default
         PAGES_FILE: "".join(f"{word(pool)} {directory}/{page_file(one)}\n" for pool, one in pages.items()),
         LENT_FILE: "".join(f"{name} {one}\n" for name, one in lent_slots.unknown(config).items()),
@@ -245,6 +244,7 @@ def _runtime_maps(config: ProxyConfig, epoch: float) -> dict[str, str]:
         SHARES_FILE: "".join(f"{word(name)} {share:d}\n" for name, share in shares(config).items()),
         versions.MAP_FILE: "".join(f"{name} {one}\n" for name, one in versions.entries(config).items()),
         HOLDS_FILE: "".join(f"{name} {end}\n" for name, end in holds(config, epoch).items()),
+        challenges.TOKENS_FILE: "".join(f"{key} {one}\n" for key, one in challenges.tokens(config).items()),
         STICKY_FILE: "".join(f"{name} {one}\n" for name, one in sticky_servers(config).items()),
     }
 
@@ -465,13 +465,7 @@ def _dispatch(directory: str, thumbprint: str, config: ProxyConfig) -> Iterator[
     )
     yield " http-request deny deny_status 400 unless { var(txn.path) -m beg / }"
     yield " http-request deny deny_status 400 if { var(txn.path) -m reg '/[.][.]?(/|$)' }"
-    if thumbprint:
-        yield (
-            " http-request return status 200 content-type text/plain"
-            f" lf-string %[path,field(-1,/)].{word(thumbprint)}"
-            " if { path -m reg '^/[.]well-known/acme-challenge/[A-Za-z0-9_-]+$' }"
-            f" {{ var(txn.host) -m str -f {directory}/acme.list }}"
-        )
+    yield from challenges.frontend_rules(directory, thumbprint)
     yield f" http-request set-var(txn.route) var(txn.host),{lookup}"
     yield (
         f""" http-request set-var(txn.route) "var(txn.host),regsub('^[^.]+',*),{lookup}\""""

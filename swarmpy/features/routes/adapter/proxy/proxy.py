@@ -21,6 +21,7 @@ from swarmpy.features.routes.adapter.proxy import (
     access_log,
     backends,
     certificates,
+    challenges,
     lent_slots,
     reachability,
     runtime,
@@ -327,6 +328,8 @@ class HAProxy:
             worker, _ = await self._identify()  # there may have been a reload
         await self._set_map(worker, backends.HOLDS_FILE, files.holds(config, self._epoch))
         await self._set_map(worker, backends.STICKY_FILE, files.sticky_servers(config))
+        if config.acme_tokens:
+            await self._set_map(worker, challenges.TOKENS_FILE, challenges.tokens(config))
         retired = {worker: await self._set_servers(worker, config, _unless_many(pools))}
         for pid in await self._workers():
             if pid != worker:

@@ -13,7 +13,9 @@ from swarmpy.features.stacks.plan.copies.hosts import with_password
 from swarmpy.features.stacks.plan.deploy.model import Stack, StackError
 from swarmpy.features.stacks.plan.settings import deployment, report, stored
 from swarmpy.model import commands as c
+from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import NAMESPACE_LABEL, routes
+from swarmpy.model.labels.routes import Route
 from swarmpy.model.objects import Service, StackSettings
 from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.declaration import Admitted
@@ -61,6 +63,7 @@ def _edit(state: ClusterState, old: ServiceSpec, text: str) -> tuple[StackSettin
         kept = {key: had[key] for key in had if key not in (*protections(route), *lifts[route.address])}
         found.append(with_password(state.clones.get(stack), with_options(route, kept)))
         if "basic-auth" in lifts[route.address] and stack in state.clones:
+            _check_users_change(earlier.get(route.address), found[-1], stack)
             notes.append(f"route {route.address} keeps the password of its clone, which nothing lifts")
         notes += (
             f"route {route.address} keeps its {key}: {key}={routes.RESTRICTIONS[key]} lifts it"
@@ -70,6 +73,16 @@ def _edit(state: ClusterState, old: ServiceSpec, text: str) -> tuple[StackSettin
     others = (spec for spec in specs.running_specs(state, stack).values() if spec.name != old.name)
     shared = {route.address for spec in others for route in spec.routes}
     return changes.with_edit(stored.of(state, stack), old, service_view(text), shared), text, notes
+
+
+def _check_users_change(old: Route | None, new: Route, clone: str) -> None:
+    """Refuse a `basic-auth=none` that could only mean the clone's password. It may remove other users."""
+    if old is None or set(old.basic_auth) == set(new.basic_auth):
+        raise FailedPrecondition(
+            f"stack {clone} is a clone, so route {new.address} keeps its password: leave out "
+            "basic-auth=none. A client that needs the Authorization header can send the cookie that the "
+            "password sets"
+        )
 
 
 def _deploy(state: ClusterState, name: str, text: str) -> tuple[StackSettings, str, list[str]]:
