@@ -34,6 +34,8 @@ class Wait:
 
     state: WaitState
     reason: str
+    since: int = 0
+    """For a stall, the earliest time at which it can have begun."""
 
 
 def conditions_of(service: Service) -> dict[str, str]:
@@ -111,7 +113,7 @@ def waits(now: int, state: ClusterState, service: Service) -> list[Wait]:
             wait = _diagnose(now, state, current, other, condition)
             subject = "waiting" if current is service else f"{current.name} is waiting"
             goal = describe(other.name if other else name, condition)
-            found.append(Wait(wait.state, f"{subject} for {goal}: {wait.reason}"))
+            found.append(Wait(wait.state, f"{subject} for {goal}: {wait.reason}", wait.since))
             graph[current.name.lower()].append(name)
             if other is not None and other.held and name not in graph:
                 graph[name] = []
@@ -137,7 +139,9 @@ def awaits_promotion(now: int, state: ClusterState, service: Service) -> bool:
 def summarize(found: list[Wait]) -> Wait:
     """Combine waits into one with the most severe state."""
     worst = max((wait.state for wait in found), key=_SEVERITY.index, default=_SEVERITY[0])
-    return Wait(worst, "; ".join(wait.reason for wait in found if wait.state == worst))
+    worst_waits = [wait for wait in found if wait.state == worst]
+    since = min((wait.since for wait in worst_waits), default=0)
+    return Wait(worst, "; ".join(wait.reason for wait in worst_waits), since)
 
 
 def _obstacle(service: Service, other: Service, condition: str) -> str:
@@ -229,8 +233,12 @@ def _diagnose_tasks(now: int, state: ClusterState, service: Service, condition: 
         )
     text = f"{count}/{total} {condition}"
     if failing is not None:
-        return Wait("stalled" if failing.looping else "waiting", f"{text}, {failing.summary}")
+        # The task history may lack the first failure. A held service was last updated at its release.
+        state_name: WaitState = "stalled" if failing.looping else "waiting"
+        return Wait(state_name, f"{text}, {failing.summary}", service.updated_at)
+    if unplaced := progress.find_unplaced(state, service):
+        return Wait("stalled", f"{text}, {unplaced.error}", unplaced.since)
     for task in state.tasks_of(service.id):
         if task.status.state == TaskState.PENDING and task.desired <= TaskState.RUNNING and task.status.err:
-            return Wait("stalled", f"{text}, {task.status.err}")
+            return Wait("waiting", f"{text}, {task.status.err}")
     return Wait("waiting", text if count < total else f"{text}, but its update has not finished")

@@ -96,7 +96,7 @@ def _judge_service(
     update = service.update
     if wait := hold_status(now, state, service):
         hopeless = wait.state == "blocked" or (
-            wait.state == "stalled" and elapsed >= limits.PENDING_TIMEOUT * SECOND
+            wait.state == "stalled" and _is_overdue(now, wait.since, elapsed)
         )
         return Verdict("failed" if hopeless else "running", wait.reason)
     if (canary := service.canary) is not None and canary.active:
@@ -222,17 +222,13 @@ def _problem(now: int, state: ClusterState, service: Service, failing: Failing |
         return hung
     if stalled := _stalled_by_node(now, state, service, elapsed):
         return stalled
-    for task in live:
-        waited = min(elapsed, now - task.created_at)
-        if (
-            task.status.state == TaskState.PENDING
-            and task.status.err
-            and waited >= limits.PENDING_TIMEOUT * SECOND
-        ):
-            job_runs = service.view.is_job and any(one.status.state == TaskState.RUNNING for one in live)
-            makes_room = job_runs or progress.count_stopping(state, service)
-            return "" if makes_room else task.status.err
-    return ""
+    unplaced = progress.find_unplaced(state, service)
+    return unplaced.error if unplaced and _is_overdue(now, unplaced.since, elapsed) else ""
+
+
+def _is_overdue(now: int, since: int, elapsed: int) -> bool:
+    """Return whether a stall has lasted for PENDING_TIMEOUT of a release that is `elapsed` old."""
+    return min(elapsed, now - since) >= limits.PENDING_TIMEOUT * SECOND
 
 
 def _stalled_by_node(now: int, state: ClusterState, service: Service, elapsed: int) -> str:

@@ -2,7 +2,8 @@
 
 from dataclasses import dataclass
 
-from swarmpy.model.lifecycle import TaskState
+from swarmpy.model import status_text
+from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.orchestrator import update_failures
@@ -82,6 +83,35 @@ def count_stopping(state: ClusterState, service: Service) -> int:
     unwanted = (task for task in state.tasks_of(service.id) if task.desired > TaskState.RUNNING)
     awaited = (task for task in unwanted if not sickness.is_sick(state.nodes.get(task.node_id)))
     return sum(task.status.state == TaskState.RUNNING and not is_stopped(state, task) for task in awaited)
+
+
+@dataclass(frozen=True, slots=True)
+class Unplaced:
+    """Why a task has no node, and since when it has waited for one."""
+
+    error: str
+    since: int
+
+
+def find_unplaced(state: ClusterState, service: Service) -> Unplaced | None:
+    """Return the longest of the tasks' waits for a node, except for those that end by themselves.
+
+    Those are the waits for a busy volume, and for the room that the service's other tasks are about to free.
+    """
+    tasks = list(state.tasks_of(service.id))
+    live = [task for task in tasks if task.desired <= TaskState.RUNNING]
+    pending = (task for task in live if task.status.state is TaskState.PENDING and task.status.err)
+    stuck = [task for task in pending if status_text.pending_reason(task.status.err) != "volume-busy"]
+    job_runs = service.view.is_job and any(task.status.state is TaskState.RUNNING for task in live)
+    if not stuck or job_runs or count_stopping(state, service):
+        return None
+    first = min(stuck, key=lambda task: task.created_at)
+    ended = (
+        task.state_since
+        for task in tasks
+        if task.slot_key == first.slot_key and task.status.state in TERMINAL
+    )
+    return Unplaced(first.status.err, max([first.created_at, *ended]))
 
 
 def count_finished_slots(state: ClusterState, service: Service) -> int:

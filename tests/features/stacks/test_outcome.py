@@ -4,11 +4,14 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import deploy as stack
+from swarmpy.model.labels import dependencies
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.state.changes import Put
-from tests.features.stacks.harness import node
-from tests.features.stacks.release_harness import Releases, app
+from tests.features.stacks.harness import node, service
+from tests.features.stacks.release_harness import JOB, Releases, app
 
 CRASHING = app("crash", "side")
 
@@ -154,3 +157,47 @@ def test_a_release_gives_a_sick_node_a_minute_and_waits_for_at_least_half_of_it(
     assert release_outcome.judge(h.now, h.state, h.releases[-1]).state == "running"
     h.advance(1)
     assert "it hangs" in release_outcome.judge(h.now, h.state, h.releases[-1]).text
+
+
+BUSY = "waiting for volume s_data on node w1, where the previous task is still stopping"
+NO_NODE = "no suitable node (insufficient resources on 3 nodes)"
+
+
+def after_slow_dependency():
+    """Return a release of 90 s in which `first` has just completed, so that `second` has a new task."""
+    h = Releases()
+    jobs = (
+        service("first", Mode=JOB),
+        service("second", Mode=JOB, labels={dependencies.LABEL: "first:completed"}),
+        service("web", labels={dependencies.LABEL: "second:completed"}),
+    )
+    h.start(h.steps(stack.Stack("s", services=jobs)), source="deploy")
+    h.settle()
+    h.report(h.running(h.state.service_named("first").id)[0], TaskState.COMPLETE)
+    return h, h.live(h.state.service_named("second").id)[0]
+
+
+@pytest.mark.parametrize(
+    ("error", "seconds", "expected"),
+    [(BUSY, 1, "running"), (BUSY, 90, "running"), (NO_NODE, 59, "running"), (NO_NODE, 61, "failed")],
+)
+def test_a_task_without_a_node_counts_from_when_it_began_to_wait(error, seconds, expected):
+    h, task = after_slow_dependency()
+    pending = replace(task, node_id="", status=replace(task.status, state=TaskState.PENDING, err=error))
+    state = h.state.with_changes([Put(pending)], at=h.now)
+    verdicts = release_outcome.judge_services(h.now + seconds * SECOND, state, h.releases[-1])
+    assert (verdicts["second"].state, verdicts["web"].state) == (expected, expected)
+
+
+def test_two_failures_of_a_late_job_do_not_fail_the_release():
+    h, _ = after_slow_dependency()
+    key = h.state.service_named("second").id
+    for _ in range(2):
+        h.run_agents()
+        h.report(h.running(key)[0], TaskState.FAILED, "task: non-zero exit (1)")
+        h.advance(6)
+    assert hold_status(h.now, h.state, h.state.service_named("web")).state == "stalled"
+    assert release_outcome.judge(h.now, h.state, h.releases[-1]).state == "running"
+    assert (
+        release_outcome.judge_services(h.now + 60 * SECOND, h.state, h.releases[-1])["web"].state == "failed"
+    )

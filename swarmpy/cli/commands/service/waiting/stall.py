@@ -9,6 +9,7 @@ from swarmpy.model.limits import (
     SICK_NODE_TIMEOUT,
     UNHEALTHY_TIMEOUT,
 )
+lazy from swarmpy.model.status_text import pending_reason
 
 
 class StallTimer:
@@ -35,7 +36,7 @@ class StallTimer:
             if now - self._unhealthy_since >= UNHEALTHY_TIMEOUT:
                 return f"{hung}; the cluster keeps trying"
         makes_room = status.get("stopping") or (status["job"] and status["running"])
-        if makes_room or not status["pending"]:
+        if makes_room or not status["pending"] or pending_reason(status["pending"]) == "volume-busy":
             self.pending_since = None
         elif self.pending_since is None:
             self.pending_since = now
