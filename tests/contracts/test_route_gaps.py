@@ -3,6 +3,7 @@
 import asyncio
 import collections
 import contextlib
+import re
 import socket
 import ssl
 import time
@@ -10,6 +11,7 @@ import time
 import aiohttp
 import pytest
 
+from swarmpy.features.routes.adapter.proxy import config as files
 from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_TASK
 from tests.contracts.proxy_site import DEAD, REMOTE, REMOTE_ADDRESS, Reply
 from tests.contracts.route_sites import (
@@ -67,6 +69,37 @@ async def test_held_requests_fail_when_no_task_is_expected_any_more(site):
     await asyncio.sleep(0.3)
     await site.apply({AT_ONCE: ""})
     assert (await held).status == 503
+
+
+@root
+@versions
+@pytest.mark.parametrize("others", [{}, OTHER], ids=["servers", "reload"])
+async def test_a_request_waits_for_longer_than_the_idle_timeout(site, version, others):
+    route = "a.test,idle-timeout=1s"
+    others = {f"{host},idle-timeout=1s": tasks for host, tasks in others.items()}
+    await site.apply({route: ""}, certificates())
+    held = asyncio.create_task(site.curl("https://a.test", version, "-d", "x"))
+    await until_open(site, 1)
+    await site.apply({route: "", **others})
+    await asyncio.sleep(1.5)
+    await site.apply({route: "t1", **others})
+    assert (await held).status == 200
+
+
+@root
+@pytest.mark.parametrize("function", ["has_gap_behind", "claim_slot", "read_peers"])
+async def test_an_error_in_the_script_is_not_taken_for_a_client_that_left(site, monkeypatch, function):
+    broken, count = re.subn(rf"(local function {function}\(.*\n)", r'\1error("injected")\n', files._SCRIPT)
+    assert count == 1
+    monkeypatch.setattr(files, "_SCRIPT", broken)
+    await site.apply({A: ""})
+    held = asyncio.create_task(site.curl("http://a.test", "-d", "x"))
+    await until_open(site, 1)
+    await site.apply({A: "t1"})
+    assert (await held).status == 503
+    assert await until_logged(site, 1) == [
+        ("/", 503, "", "the proxy's script failed while the request waited")
+    ]
 
 
 @root
@@ -377,6 +410,24 @@ async def test_a_post_is_not_repeated_however_fast_its_task_resets_the_connectio
     await site.curl("https://a.test/die?reset&instantly&[1-200]", "-d", "x")
     entries = await until_logged(site, 200)
     assert ([status for _, status, *_ in entries], len(site.fatal)) == ([502] * 200, 200)
+
+
+@root
+@pytest.mark.parametrize("cause", ["crash", "reload"])
+async def test_a_held_get_reaches_tasks_twice_at_most(site, cause):
+    async def crash(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(EOFError, ConnectionError):  # health checks
+            await reader.readuntil(b"\r\n\r\n")
+            site.fatal.append("GET")
+            server.close()
+
+    (listener := site.socket()).bind(("", 9))
+    async with await asyncio.start_server(crash, sock=listener) as server:
+        await site.apply({A: DEAD if cause == "crash" else ""})
+        held = asyncio.create_task(site.get("a.test", "/die"))
+        await until_open(site, 2 if cause == "crash" else 1)  # the second has come through `resume`
+        await site.apply({A: "t1", **(OTHER if cause == "reload" else {})})
+        assert ((await held).status, site.fatal) == (502, ["GET", "GET"])
 
 
 @root

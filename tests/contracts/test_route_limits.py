@@ -1,10 +1,15 @@
 """Contract tests for the route options `max-requests` and `deny`, on HAProxy."""
 
 import asyncio
+import os
+import signal
+from contextlib import contextmanager
 from dataclasses import replace
 
 import pytest
 
+from swarmpy.features.routes.adapter.proxy import lent_slots
+from swarmpy.features.routes.adapter.proxy.backends import QUEUE_TIMEOUT
 from swarmpy.model.routes import Certificates
 from tests.contracts.proxy_site import DEAD, config, self_signed
 from tests.contracts.route_sites import (
@@ -93,6 +98,75 @@ async def test_the_limit_holds_through_reloads(site, options):
     await until_open(site, 1)
     site.release.set()
     assert [(await one).status for one in (*slow, waiting)] == [200] * 3
+
+
+@contextmanager
+def stalled(pid):
+    """Give a process no CPU time, as an overloaded machine may."""
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+async def reload_only(site, routes):
+    """Start to apply `routes`, and return that job once the new worker runs."""
+    before = await site.workers()
+    job = asyncio.create_task(site.apply(routes))
+    while not await site.proxy._has_loaded(site.proxy._written.generation, before[0]):
+        await asyncio.sleep(0.05)
+    return job
+
+
+@pytest.mark.parametrize("options", ["", pytest.param(",hold-timeout=0", marks=pytest.mark.full)])
+@pytest.mark.parametrize(("used", "status"), [(2, 503), (1, 200)], ids=["full", "below"])
+async def test_a_new_worker_waits_until_a_slow_old_one_has_told_its_slots(site, options, used, status):
+    route = f"{A},max-requests=2{options}"
+    await site.apply({route: "t1"})
+    slow = [await occupy(site) for _ in range(used)]
+    await site.apply({route: "t1", **OTHER})
+    with stalled((await site.workers())[1]):
+        reloading = await reload_only(site, {route: "t1"})
+        waiting = asyncio.create_task(site.get("a.test"))
+        await asyncio.sleep(QUEUE_TIMEOUT + 0.5)
+        assert not waiting.done()
+    await reloading
+    assert (await waiting).status == status
+    site.release.set()
+    assert [(await one).status for one in slow] == [200] * used
+
+
+@pytest.mark.parametrize("options", ["", ",hold-timeout=0"])
+async def test_a_request_whose_body_arrives_after_a_reload_stays_within_the_limit(site, options):
+    route = f"{ONE}{options}"
+    await site.apply({route: "t1"})
+    (client := site.socket()).connect(("127.0.0.1", 80))
+    reader, writer = await asyncio.open_connection(sock=client)
+    writer.write(b"POST /slow HTTP/1.1\r\nHost: a.test\r\nContent-Length: 1\r\n\r\n")
+    await until_open(site, 1)
+    await site.apply({route: "t1", **OTHER})
+    other = asyncio.create_task(site.get("a.test", "/slow"))
+    await asyncio.sleep(0.5)
+    writer.write(b"x")
+    await site.entered.wait()
+    await asyncio.sleep(0.5)
+    assert site.slow_requests == 1
+    site.release.set()
+    assert b" 200 " in await reader.readline()
+    writer.close()
+    await other
+
+
+async def test_a_slot_that_an_old_worker_has_freed_is_used_however_late_that_is_known(site, monkeypatch):
+    monkeypatch.setattr(lent_slots, "MIN_INTERVAL", 2 * QUEUE_TIMEOUT)
+    await site.apply({ONE: "t1"})
+    slow = await occupy(site)
+    await site.apply({ONE: "t1", **OTHER})
+    await asyncio.sleep(0.5)
+    site.release.set()
+    await slow
+    assert (await site.get("a.test")).status == 200
 
 
 async def test_after_a_reload_requests_go_to_the_task_with_a_free_slot(site):

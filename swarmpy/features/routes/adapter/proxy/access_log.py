@@ -30,6 +30,7 @@ _REASONS = {
     "hold-limit": "no task was ready, and too many requests were waiting already",
     "upload-limit": "too many uploads were in progress for the node's memory",
     "hops": "the tasks kept refusing connections",
+    "script-error": "the proxy's script failed while the request waited",
     "left": CLIENT_LEFT,
     "unanswered": _UNANSWERED,
     "idle-timeout": _IDLE,

@@ -113,11 +113,7 @@ def render(backend: Backend, settings: Settings, directory: str, uploads: int) -
             yield f" user {word(user)} password '{word(password)}'"
     resumed = "{ var(txn.hops) -m found }"
     held = f"{{ be_name,map_str_int({directory}/{HOLDS_FILE}),sub(txn.start) -m int gt 0 }}"
-    waits = [_VACANT, held] if route.hold_timeout else []
-    if route.max_requests:
-        waits += (*_FULL, f"{{ be_name,map_str({directory}/{LENT_FILE}) -m found }}")
-        if route.sticky:  # its own task may be full
-            waits.append("{ var(txn.upload) -m found }")
+    waits = _reasons_to_wait(route, held, directory)
     for pool, servers in backend.pools_with_standby.items():
         yield f"backend {pool}"
         yield f" description {word(route.address)} {word(route.protocol)}"
@@ -147,6 +143,18 @@ def render(backend: Backend, settings: Settings, directory: str, uploads: int) -
         for server in servers:
             arguments = server_arguments(backend, server)
             yield f" server {server_name(server)} {arguments} weight {weight(backend, server):d}"
+
+
+def _reasons_to_wait(route: Route, held: str, directory: str) -> list[str]:
+    """Return the conditions under which requests.lua gets a request. `held` is that of a gap behind it."""
+    waits = [_VACANT, held] if route.hold_timeout else []
+    if route.max_requests:
+        waits += (*_FULL, f"{{ be_name,map_str({directory}/{LENT_FILE}) -m found }}")
+        if route.hold_timeout:  # the current worker no longer expects this one to take a slot
+            waits.append("{ stopping }")
+        if route.sticky:  # its own task may be full
+            waits.append("{ var(txn.upload) -m found }")
+    return waits
 
 
 def allow_rules(route: Route) -> Iterator[str]:
@@ -290,11 +298,15 @@ def _error_pages(backend: Backend, directory: str) -> Iterator[str]:
 
 def _hold(route: Route, condition: str = "") -> Iterator[str]:
     yield f" http-request lua.hold {route.hold_timeout:d}{condition}"
-    left = "{ var(txn.reason) -m found }"
+    left = "{ var(txn.reason) -m str left }"
     waited = f"{{ date(0,ms),sub(txn.start) gt {GIVE_UP_MS} }}"
     key = f"str({GAVE_UP}/),concat(,txn.route)"
     yield f" http-request track-sc0 {key} table {LATENCY_TABLE} if {left} {waited}"
     yield f" http-request deny deny_status 400 if {left}"
+    yield " http-request deny deny_status 503 if { var(txn.reason) -m found }"
+    if route.hold_timeout:  # the current worker holds the request, and applies the route's timeout
+        timeout = route.hold_timeout + route.idle_timeout + QUEUE_TIMEOUT
+        yield f" http-request set-timeout server {timeout:d}s if {{ var(txn.server) -m str {RESUME} }}"
 
 
 def _resume_server(route: Route, directory: str) -> Iterator[str]:

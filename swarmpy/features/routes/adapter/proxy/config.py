@@ -71,8 +71,12 @@ _SEPARATORS = 4 * MAX_HEADERS + 2
 _SCRIPT = resources.files(__package__).joinpath(SCRIPT_FILE).read_text()
 _SERVER_LINE = re.compile(r"\n server .*")
 _IS_HOST = "-m reg '^[][A-Za-z0-9._:-]+$'"
-_RESUME_STATE = " unique-id-format %b/%[var(txn.start)]/{hops}/%[var(txn.last,0)]/%[var(sess.peer)]"
-"""What RESUME and HANDOVER send in the PROXY protocol header. HAProxy allows 128 bytes."""
+_RESUME_STATE = " unique-id-format %b/%[var(txn.start)]/{hops}/%[var(txn.resumed_last,1)]/%[var(sess.peer)]"
+"""What RESUME and HANDOVER send in the PROXY protocol header. HAProxy allows 128 bytes.
+
+It is made before the first attempt. A request that falls to RESUME later may have reached a task meanwhile,
+so only one that requests.lua directs there can keep its second attempt.
+"""
 _INHERIT_PEER = " tcp-request session set-var(sess.peer) fc_pp_unique_id,field(5,/)"
 _OWN_PEER = " tcp-request session set-var-fmt(sess.peer) %[fc_src,bytes(0,4),hex]:%[fc_src_port]"
 """The remote end of the client's TCP connection, by which requests.lua asks the kernel about it."""
@@ -302,7 +306,10 @@ def _globals(directory: str, buffer_size: int, uploads: int) -> list[str]:
         " stats timeout 24d",  # for readers of the access log
         " fd-hard-limit 131072",
         " hard-stop-after 24h",  # a WebSocket keeps its worker alive after a reload
-        " tune.lua.session-timeout 10m",  # a hold adds up its polls, and gets 400 once they exceed this
+        " tune.lua.session-timeout 0",  # a hold adds up its polls, and has a deadline of its own
+        ".if version_atleast(2.8)",
+        " tune.lua.burst-timeout 0",
+        ".endif",
         " ssl-default-bind-options ssl-min-ver TLSv1.2",
         " ssl-default-bind-ciphers ECDHE+AESGCM:ECDHE+CHACHA20",
         " ssl-load-extra-files none",
@@ -318,6 +325,7 @@ def _globals(directory: str, buffer_size: int, uploads: int) -> list[str]:
         f" setenv STICKY_FILE {directory}/{STICKY_FILE}",
         f" setenv HOLDS_FILE {directory}/{HOLDS_FILE}",
         f" setenv LENT_FILE {directory}/{LENT_FILE}",
+        f" setenv LENT_LEASE {lent_slots.LEASE:d}",
         f" setenv PAGES_FILE {directory}/{PAGES_FILE}",
         *with_lua([f" lua-load {directory}/{SCRIPT_FILE}"]),
         *versions.global_lines(directory),

@@ -261,15 +261,23 @@ class HAProxy:
         began = clock()
         while self._written and self.is_running():
             with suppress(ProxyError):  # a worker may be exiting
-                sessions = []
-                for pid in set(await self._workers()) - {worker}:
-                    sessions += await runtime.ask_worker(self._process.socket, pid, ["show sess"])
-                entries = lent_slots.entries(self._written.config, sessions, time.time())
+                asked_at = time.time()
+                sessions = await self._old_sessions(worker)
+                entries = lent_slots.entries(self._written.config, sessions, asked_at)
                 await self._set_map(worker, backends.LENT_FILE, entries)
                 if not entries:
                     return
             pause = max(lent_slots.MIN_INTERVAL, lent_slots.BACKOFF * (clock() - began))
             await asyncio.sleep(min(pause, lent_slots.MAX_INTERVAL))
+
+    async def _old_sessions(self, worker: int) -> list[str]:
+        """Return the other workers' replies to `lent_slots.COMMANDS`. Raises ProxyError if one is lacking."""
+        workers = await self._workers()
+        others = [pid for pid in workers if pid != worker]
+        replies = [await runtime.ask_worker(self._process.socket, pid, lent_slots.COMMANDS) for pid in others]
+        if worker not in workers or not all(map(lent_slots.is_complete, replies)):
+            raise ProxyError("an old worker has not listed its requests")
+        return [line for reply in replies for line in reply]
 
     async def _wait_loaded(self, generation: str, reloads: int = 0, old_worker: int = 0) -> None:
         """Wait until the new worker and the master answer. The master ignores signals until then.

@@ -1,6 +1,7 @@
 -- What HAProxy's configuration cannot express. No action runs for a request that is served as usual.
 
 local POLL_MS, CLOCK_TOLERANCE_MS = 100, 20
+local LONG_CLAIM_MS = 1000
 local MAX_HELD = tonumber(os.getenv("MAX_HELD"))
 local MAX_HELD_PER_ROUTE = tonumber(os.getenv("MAX_HELD_PER_ROUTE"))
 local QUEUE_MS = tonumber(os.getenv("QUEUE_TIMEOUT")) * 1000
@@ -9,6 +10,7 @@ local MAX_UPLOADS = tonumber(os.getenv("MAX_UPLOADS"))
 local HOLDS = Map.new(os.getenv("HOLDS_FILE"), Map._str)
 local STICKY = Map.new(os.getenv("STICKY_FILE"), Map._str)
 local LENT = Map.new(os.getenv("LENT_FILE"), Map._str)
+local LEASE_MS = tonumber(os.getenv("LENT_LEASE")) * 1000
 local MAX_SOCKET_LIST = 4000000 -- bytes, or about 25,000 sockets
 local WATCH_MS, WATCH_BYTES_PER_MS = 250, 1000
 local ENOENT = 2
@@ -145,18 +147,26 @@ local function is_full(txn, server)
   return (txn.f:be_conn_free() == 0 and txn.f:nbsrv() > 0) or txn.f:queue() > 0
 end
 
--- Returns the slots that workers from before a reload use, as SERVER=COUNT,... or nil. Until the daemon has
--- counted them the list is empty, and no slot is free. That ends before a request would be turned away.
+-- Returns the slots that workers from before a reload use, as SERVER=COUNT,... or nil, and when the daemon
+-- counted them. Until it has, the list is empty, and no slot is free.
 local unknown_until = math.huge
 
 core.register_task(function()
   local now = core.now()
-  unknown_until = now.sec * 1000 + now.usec // 1000 + QUEUE_MS // 2
+  unknown_until = now.sec * 1000 + now.usec // 1000 + LEASE_MS
 end)
 
 local function lent_slots(txn, backend)
-  local ends, list = (LENT:lookup(backend) or ""):match("^(%d+)/(.*)")
-  return ends and now_ms(txn) < (list == "" and unknown_until or tonumber(ends)) and list or nil
+  local at, list = (LENT:lookup(backend) or ""):match("^(%d+)/(.*)")
+  if at and now_ms(txn) < (list == "" and unknown_until or tonumber(at) + LEASE_MS) then
+    return list, tonumber(at)
+  end
+end
+
+-- Whether a count that is about to be renewed may be all that keeps a request from a slot.
+local function awaits_count(txn, backend, server, since)
+  local lent, counted_at = lent_slots(txn, backend)
+  return lent and counted_at < since and txn.f:stopping() == 0 and not is_full(txn, server)
 end
 
 -- Returns whether a server has a slot that is neither lent nor `claimed`, and directs the request to it.
@@ -198,7 +208,7 @@ local function claim_slot(txn, backend, server, lease_ms)
   if lent and not find_unlent(txn, lent, server, claimed) then
     return false
   end
-  claims[thread] = { backend = backend, ends = now + lease_ms }
+  claims[thread] = { backend = backend, ends = now + (lent and LONG_CLAIM_MS or lease_ms) }
   return true
 end
 
@@ -224,6 +234,20 @@ local function has_gap_behind(txn, backend)
   return now_ms(txn) < (tonumber(HOLDS:lookup(backend) or "") or 0)
 end
 
+-- HAProxy goes on to the next rule after an action's error, and it is also an error to sleep once the client
+-- has left. `txn.reason` tells the two apart: it is "left" only during a sleep.
+local function sleep(txn, ms)
+  txn:set_var("txn.reason", "left")
+  core.msleep(ms)
+  txn:set_var("txn.reason", "script-error")
+end
+
+-- Directs a request to the current worker. It keeps its second attempt, because no task has had it here.
+local function resume(txn)
+  txn:set_var("txn.server", "resume")
+  txn:set_var("txn.resumed_last", txn:get_var("txn.last") or 0)
+end
+
 -- Waits until the backend has a task and no gap behind it, for at most `seconds` since the request began. A
 -- request that cannot wait is passed on if there is a task. The action also returns in a worker that a reload
 -- has replaced, whose backup server then passes the request to the new one.
@@ -236,6 +260,12 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
   local backend, deadline = txn.f:be_name(), txn:get_var("txn.start") + tonumber(seconds) * 1000
   local function is_in_gap()
     return is_vacant(txn) or (has_gap_behind(txn, backend) and now_ms(txn) < deadline)
+  end
+  local function must_resume()
+    return seconds ~= "0" and txn.f:stopping() ~= 0
+  end
+  if must_resume() then
+    return resume(txn)
   end
   local was_held = is_in_gap() or txn:get_var("txn.hops") ~= nil
   was_held = was_held or now_ms(txn) < (gap_at[backend] or 0) + tonumber(seconds) * 1000
@@ -256,28 +286,29 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
     return
   end
   count(last_second, backend)
-  txn:set_var("txn.reason", "left") -- stays if HAProxy drops the action
+  txn:set_var("txn.reason", "script-error")
   local server = sticky_server(txn, backend)
   local counted_in, slept_at
   while true do
-    if seconds ~= "0" and txn.f:stopping() ~= 0 then
-      txn:set_var("txn.server", "resume")
+    if must_resume() then
+      resume(txn)
       break
     end
     local in_gap = is_in_gap()
-    if not in_gap and claim_slot(txn, backend, server, was_held and 10 * POLL_MS or POLL_MS) then
+    if not in_gap and claim_slot(txn, backend, server, was_held and LONG_CLAIM_MS or POLL_MS) then
       break
     end
     if in_gap then
       was_held, gap_at[backend] = true, now_ms(txn)
     end
     if in_gap and has_left_meanwhile(txn) then
-      return
+      return txn:set_var("txn.reason", "left")
     end
     if now_ms(txn) >= deadline and is_vacant(txn) then
       return unavailable(txn, "hold-timeout")
     end
-    if not in_gap and now_ms(txn) >= math.max(queue_deadline, was_held and deadline or 0) then
+    local is_overdue = not in_gap and now_ms(txn) >= math.max(queue_deadline, was_held and deadline or 0)
+    if is_overdue and not awaits_count(txn, backend, server, queue_deadline - QUEUE_MS // 2) then
       return unavailable(txn, "max-requests")
     end
     advance()
@@ -287,12 +318,13 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
     end
     slept_at = now_ms(txn)
     -- The fewer wait for a slot, the more often each looks, so that none stays free for long.
-    core.msleep(in_gap and POLL_MS or math.random(5, math.min(10 + held(backend), 2 * POLL_MS)))
+    sleep(txn, in_gap and POLL_MS or math.random(5, math.min(10 + held(backend), 2 * POLL_MS)))
   end
   local method = txn.sf:method()
-  if method == "GET" or method == "HEAD" or not (slept_at and has_left(txn, slept_at)) then
-    txn:unset_var("txn.reason")
+  if method ~= "GET" and method ~= "HEAD" and slept_at and has_left(txn, slept_at) then
+    return txn:set_var("txn.reason", "left")
   end
+  txn:unset_var("txn.reason")
 end, 1)
 
 -- Runs for the uploads of a route that has many. `key` is its entry in the table "turns".
