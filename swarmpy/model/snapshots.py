@@ -16,7 +16,7 @@ from typing import get_args
 import msgspec
 
 from swarmpy.model import ids
-from swarmpy.model.objects import Repository, SnapshotScope, VolumeUser
+from swarmpy.model.objects import Release, ReleaseSpec, Repository, SnapshotScope, VolumeUser
 from swarmpy.model.objects.snapshots import SnapshotReason
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.volumes import Mark
@@ -177,6 +177,11 @@ class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         key = "".join(self.values("snapshot"))
         return [part for part in self.parts if key.startswith(part.snapshot_id)]
 
+    def release_of(self, stack: str) -> int | None:
+        """Return the number of the stack's release that a manifest has, if it has one."""
+        numbers = (text.removeprefix(f"{stack}:") for text in self.values("runs"))
+        return next((int(text) for text in numbers if text.isdecimal() and len(text) < 19), None)
+
     @property
     def scope(self) -> SnapshotScope | None:
         """The scope of a manifest, without its volumes' nodes."""
@@ -245,8 +250,6 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
     """As in `VolumeRestore`. No stored manifest has it."""
     stack: str | None = None
     """The stack that owned it, whose deployers may restore it, or "" for none. None if unknown."""
-    was_restored: bool = False
-    """Whether a restore had filled the volume, at any time since it was created."""
 
     @property
     def part(self) -> Part:
@@ -271,6 +274,13 @@ class SavedCluster(msgspec.Struct, frozen=True, kw_only=True):
     taken_at: int
 
 
+class SavedRelease(msgspec.Struct, frozen=True, kw_only=True):
+    """The release that ran on a stack's data, with its specs."""
+
+    release: Release
+    specs: tuple[ReleaseSpec, ...]
+
+
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     """The latest good copy of everything, as of one snapshot. It is stored as JSON."""
 
@@ -290,6 +300,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     scheduled: bool = False
     whole_stacks: tuple[str, ...] = ()
     """If it is partial only because it skipped some volumes, the stacks for which it is complete."""
+    releases: tuple[SavedRelease, ...] = ()
+    """One for each stack of which it stored data itself."""
 
     @property
     def restic_ids(self) -> tuple[str, ...]:
@@ -328,4 +340,15 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
         parts = (one.part.tag for one in self.volumes)
         shrinks = (f"shrank={one.restic_id[:SHORT_ID_LENGTH]}:{one.snapshot_id}" for one in self.shrinks)
         whole = (f"whole={stack}" for stack in self.whole_stacks)
-        return (*tags_of(MANIFEST, self.id), *summary, started, *scope, *uses, *parts, *shrinks, *whole)
+        runs = (f"runs={one.release.stack}:{one.release.number}" for one in self.releases)
+        return (
+            *tags_of(MANIFEST, self.id),
+            *summary,
+            started,
+            *scope,
+            *uses,
+            *parts,
+            *shrinks,
+            *whole,
+            *runs,
+        )

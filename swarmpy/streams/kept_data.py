@@ -61,6 +61,7 @@ class Kept:
     """The volumes that it has."""
     unread: set[Key] = field(default_factory=set)
     """The volumes that no snapshot reads."""
+    id: str = ""
 
 
 def _takes_snapshots(state: ClusterState) -> bool:
@@ -99,7 +100,7 @@ async def keep(
     volumes = [one for one in run.volumes if one.taken_at and not one.error]
     notes = way_back(state, key, ((one.name, one.node_id) for one in volumes))
     unread = {(one.name, one.node_id) for one in run.volumes if one.left_out}
-    return Kept(notes, errors, [*warnings, *lines], volumes, unread)
+    return Kept(notes, errors, [*warnings, *lines], volumes, unread, key)
 
 
 async def keep_volumes(

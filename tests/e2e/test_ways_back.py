@@ -120,12 +120,12 @@ def test_a_deployer_gets_its_own_data_back_and_no_other(tmp_path):
         [way_back] = restores_in(site.deploy())
         site.write("new")
         latest = site.snapshot()
-        choices = restores_in(site.run("snapshot restore --overwrite acme_data", code=1))
-        assert choices[0] == way_back
+        site.write("newer")
+        site.run("snapshot restore --overwrite acme_data")
         assert site.read() == "new"
         site.run(way_back)
         assert site.read() == "one"
-        site.run(choices[1])
+        site.run(f"snapshot restore --overwrite --at {latest} acme_data")
         assert site.read() == "new"
 
         site.shell("chown 70:71 /data && chmod 700 /data")

@@ -151,8 +151,8 @@ async def test_a_stack_has_its_releases_and_snapshots_on_one_line(
         )
         await expect(line.locator(".command")).to_have_text(
             [
-                f"swarmpy snapshot restore --overwrite --at wholecluster --from {node.hostname} shop_data",
-                "swarmpy stack rollback --data --to 1 shop",
+                "swarmpy stack rollback --data --at wholecluster shop",
+                "swarmpy stack rollback --data --at beforereleas shop",
                 "swarmpy stack rollback --to 1 shop",
             ]
         )

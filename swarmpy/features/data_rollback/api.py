@@ -1,7 +1,7 @@
 """`/swarmpy/v1/stacks/{name}/data-rollback`: returns a stack to an earlier release or time, with its data."""
 
-import shlex
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Annotated
 
@@ -19,12 +19,13 @@ from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
 from swarmpy.features.stacks.api import releases
 from swarmpy.features.stacks.api.handlers import error_response, steps_response
 from swarmpy.features.stacks.plan.deploy import StackError, Step
-from swarmpy.features.stacks.plan.releases import rollback
+from swarmpy.features.stacks.plan.releases import coverage, rollback, undo
 from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.model.commands import StartRelease
-from swarmpy.model.errors import FailedPrecondition, Unavailable
-from swarmpy.model.objects import Node, Release, ReleaseData
-from swarmpy.model.snapshots import Manifest, erased_ids, host_of, is_path
+from swarmpy.model.errors import FailedPrecondition, NotFound, Unavailable
+from swarmpy.model.ids import SHORT_ID_LENGTH
+from swarmpy.model.objects import Node, Release, Snapshot, VolumeRestore
+from swarmpy.model.snapshots import ResticSnapshot, is_path
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.bind_sources import INSPECT, Request
 from swarmpy.plan.access.admission import admit_step
@@ -32,21 +33,25 @@ from swarmpy.plan.access.commands import check_rolled_back
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import coverage, data, local_copies
-from swarmpy.plan.volumes.mounts import node_name, record_of
-from swarmpy.plan.volumes.saved import Key, repositories
+from swarmpy.plan.releases import data, history
+from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import call_node
 from swarmpy.streams.fan_out import ask_each
-lazy from swarmpy.features.data_rollback.plan import choice
-lazy from swarmpy.features.data_rollback.plan.choice import Choice, preceding
+lazy from swarmpy.features.data_rollback.plan import choice, lookup
+lazy from swarmpy.features.data_rollback.plan.choice import Choice
+lazy from swarmpy.features.snapshots.api import render as snapshots
 lazy from swarmpy.features.snapshots.api.moments import Finder
-lazy from swarmpy.features.snapshots.api.volume_restores import restic_errors
+lazy from swarmpy.features.snapshots.api.volume_restores import own_listings
+lazy from swarmpy.features.snapshots.plan.later_releases import changes_since
+lazy from swarmpy.features.snapshots.plan.moments import Moment
 lazy from swarmpy.features.snapshots.plan.owners import Access
 lazy from swarmpy.features.snapshots.port.restic import Restic
-lazy from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
+lazy from swarmpy.migrations.undo_snapshots import ids_before
 
 POLL_INTERVAL = 2.0
+MAX_CHOICES = 12
 
 
 class Body(releases.RollbackBody, frozen=True, rename="pascal"):
@@ -91,54 +96,94 @@ class DataRollbackApi:
 
     async def start(self, stack: str, params: Body, *, dry_run: bool) -> tuple[list[Step], render.Json]:
         """Return the steps and the other fields of the reply. Raises ClusterError or StackError."""
-        state = await self._after_uploads(stack)
+        state = await self._after_uploads(stack, params.snapshot)
         if require_cluster(state).snapshots is None and not params.no_snapshot:
             raise FailedPrecondition(f"the present data cannot be kept, because {NOT_CONFIGURED}")
         current = releases.latest(state, stack)
-        if params.snapshot or params.at is not None:
-            at = params.snapshot or (params.at or 0) * SECOND
-            moment = await Finder(self._restic(), state, at, params.span, restricted_user()).stack(stack)
-            target = choice.release_at(state, current, moment, params.to, params.volumes)
-            manifests, source, times = [moment.manifest], choice.source_at(stack, moment), moment.notes
-            is_of_its_time = params.to is None
-        else:
-            now = max(state.at, self._context.clock.now())
-            target, following = choice.choose_releases(now, state, current, params.to, params.volumes)
-            manifests = await self._manifests(state, following)
-            source, times = choice.source_before(state, following, manifests), ()
-            is_of_its_time = False
-        state, target, notes = choice.without_failures(state, target)
-        checkouts = await self._checkouts(state, () if params.volumes else source.entries)
-        chosen = choice.choose_volumes(state, source, params.volumes, checkouts)
-        if (user := restricted_user()) is not None:
-            for restore in chosen.restores:
-                check_rolled_back(state, user, stack, restore.name)
-            Access(state, user).check(manifests, (one for one in chosen.restores if not is_path(one.name)))
-        later = [] if is_of_its_time else _later_changes(state, chosen)
+        target = None if params.to is None else rollback.choose_target(state, current, params.to)
+        async with self._listing_doubts(state, stack):
+            moment = await self._find(state, stack, params, target)
+            checkouts = await self._checkouts(state, () if params.volumes else moment.entries)
+            chosen = choice.choose_volumes(state, stack, moment, params.volumes, checkouts)
+        self._check_access(state, stack, moment, chosen.restores)
+        notes = list(moment.notes)
+        if target is None:
+            state, target = choice.code_of(state, stack, moment)
+        elif params.snapshot or params.at is not None:
+            notes += changes_since(state, history.service_names(state, stack), moment.taken_at)
+        state, target, substitutes = choice.without_failures(state, target)
         key = self._context.new_id()
         admit = partial(admit_step, self._context.rules())
         restored = choice.without_checkpoints(state, chosen)
         steps = rollback.plan(
-            state.at, restored, target, key, admit=admit, run_jobs=params.run_jobs, user=user
+            state.at, restored, target, key, admit=admit, run_jobs=params.run_jobs, user=restricted_user()
         )
-        steps = list(choice.with_stopped_jobs(state, target, steps))
+        steps = list(choice.with_stopped_jobs(state, target, moment.taken_at, steps))
         if not dry_run:
-            restores = tuple(replace(one, id=key) for one in chosen.restores)
             release = replace(
                 rollback.release_for(state, target, key, params.message),
                 steps=stored.pack(stored.from_plan(steps)),
-                data=ReleaseData(volumes=restores, skips_snapshot=params.no_snapshot),
+                data=choice.release_data(state, key, chosen, skips_snapshot=params.no_snapshot),
             )
             follows = current.number if params.current is None else params.current
             await self._context.submit(StartRelease(release=release, follows=follows))
-        present = choice.present_number(state, stack)
-        undo = f"swarmpy stack rollback --data --to {present} {shlex.join((stack, *params.volumes))}"
+        command = undo.by_release(stack, choice.present_number(state, stack), params.volumes)
         return steps, {
             "release": None if dry_run else current.number + 1,
             "target": releases.summary(state, target),
-            "data": _render(state, chosen, [*times, *notes, *later])
-            | {"undo": "" if params.no_snapshot else undo},
+            "data": _render(state, chosen, [*notes, *substitutes])
+            | {"undo": "" if params.no_snapshot else command},
         }
+
+    async def _find(self, state: ClusterState, stack: str, params: Body, target: Release | None) -> Moment:
+        """Look up the snapshot that a request means. Raises ClusterError."""
+        at = params.snapshot or (params.at or 0) * SECOND
+        finder = Finder(self._restic(), state, at, params.span, restricted_user())
+        if params.snapshot:
+            return await finder.snapshots(stack, [params.snapshot])
+        if params.at is not None:
+            return await finder.stack(stack)
+        if target is not None:
+            return await self._before(state, lookup.after(state, target))
+        now = max(state.at, self._context.clock.now())
+        return await self._before(state, lookup.last_change(now, state, stack))
+
+    async def _before(self, state: ClusterState, release: Release) -> Moment:
+        """Return the snapshot that undoes a release. Raises ClusterError."""
+        keys = [release.snapshot] if release.snapshot else []
+        if release.snapshot is None:
+            keys = ids_before(state, release, await self._listing(state))
+        if keys:
+            with suppress(NotFound):
+                finder = Finder(self._restic(), state, None, user=restricted_user())
+                return await finder.snapshots(release.stack, keys)
+        raise lookup.InDoubtError(
+            f"the snapshot before release {release.number} has expired, or was not taken"
+        )
+
+    async def _listing(self, state: ClusterState) -> list[ResticSnapshot]:
+        listings = await own_listings(self._restic(), state, require_cluster(state).id)
+        return [item for _, listing in listings for item in listing]
+
+    @asynccontextmanager
+    async def _listing_doubts(self, state: ClusterState, stack: str) -> AsyncIterator[None]:
+        """Add the stack's snapshots to the block's InDoubtError."""
+        try:
+            yield
+        except lookup.InDoubtError as doubt:
+            found = await self._listing(state)
+            items = snapshots.listing(state, found or None, Access(state, restricted_user()), stack)
+            raise FailedPrecondition(
+                f"{doubt.message}. Nothing was changed. {_choices(stack, items)}"
+            ) from None
+
+    def _check_access(
+        self, state: ClusterState, stack: str, moment: Moment, restores: Sequence[VolumeRestore]
+    ) -> None:
+        if (user := restricted_user()) is not None:
+            for restore in restores:
+                check_rolled_back(state, user, stack, restore.name)
+            Access(state, user).check([moment.manifest], (one for one in restores if not is_path(one.name)))
 
     async def _checkouts(self, state: ClusterState, keys: Iterable[Key]) -> set[Key]:
         """Return the folders with a `.git`. Docker's CLI does not say where a project is."""
@@ -157,44 +202,38 @@ class DataRollbackApi:
             raise Unavailable(f"cannot inspect the stack's folders, so try again: {min(problems.values())}")
         return found
 
-    async def _after_uploads(self, stack: str) -> ClusterState:
-        """Return the state once the stack's snapshots are stored. A release does not wait for that."""
+    async def _after_uploads(self, stack: str, key: str) -> ClusterState:
+        """Return the state once the stack's snapshots, and the one with the ID `key`, are stored."""
+
+        def is_awaited(run: Snapshot) -> bool:
+            return bool(
+                (stack and run.scope and run.scope.stack == stack) or (key and run.id.startswith(key))
+            )
+
         control = self._context.unfiltered_control()
         state = await control.read_state()
-        while any(run.scope and run.scope.stack == stack and not run.ended for run in state.snapshots):
+        while any(is_awaited(run) and not run.ended for run in state.snapshots):
             state = await control.wait_changed(state.version, timeout=POLL_INTERVAL)
         return state
 
-    async def _manifests(self, state: ClusterState, following: Release) -> list[Manifest]:
-        """Return what the repository has from before the release, and then what only the nodes have."""
-        runs = choice.preceding_runs(state, following)
-        local = [local_copies.manifest_of(state, run) for run in runs if run.local_keys]
-        if local and not any(run.restic_id for run in runs):
-            return local
-        restic = self._restic()
-        found = []
-        with restic_errors():
-            for repository in repositories(state):
-                listing = await tolerant_listing(restic, repository, host_of(require_cluster(state).id))
-                for item in preceding(manifests(listing), following):
-                    manifest = await read_manifest(restic, repository, item.id, state)
-                    found.append(manifest.without(erased_ids(listing)))
-                if found:
-                    return [*found, *local]
-        raise FailedPrecondition(
-            f"there is no snapshot from just before release {following.number}: it has expired, or was not "
-            f"taken. Choose another in 'swarmpy snapshot ls --stack {following.stack}', and name it with --at"
-        )
 
-
-def _later_changes(state: ClusterState, chosen: Choice) -> list[str]:
-    records = (record_of(state, one.name, one.target) for one in chosen.restores)
-    services = {user.service for record in records if record for user in record.users}
-    return list(data.changes_since(state, services, min(one.taken_at for one in chosen.restores)))
+def _choices(stack: str, items: list[render.Json]) -> str:
+    """List the snapshots of the stack's last operations, and the latest of the others."""
+    whole = [item for item in items if item["returnable"]]
+    shown = [item for item in whole if item["scope"]][-MAX_CHOICES:] + whole[-1:]
+    lines = (
+        f"\n  {item['id'][:SHORT_ID_LENGTH]}  {item['taken_at'][:19]}Z  with release {item['release']}, "
+        f"{item['reason']}"
+        for item in whole
+        if item in shown
+    )
+    command = data.return_command(stack, "ID")
+    return f"Run '{command}' with an ID from 'swarmpy snapshot ls --stack {stack}'{''.join(lines)}"
 
 
 def _render(state: ClusterState, chosen: Choice, notes: list[str]) -> render.Json:
     return {
+        "snapshot": chosen.snapshot,
         "volumes": [
             {
                 "name": one.name,

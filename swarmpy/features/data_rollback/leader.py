@@ -163,7 +163,7 @@ class _Rollback(Replacement):
             raise FailedPrecondition(f"{kept.warnings[-1]}. Use --no-snapshot to replace that data for good")
         restores = tuple(
             VolumeRestore(
-                id=self._release.id,
+                id=kept.id,
                 snapshot=one.restic_id,
                 directory=one.directory,
                 taken_at=one.taken_at,

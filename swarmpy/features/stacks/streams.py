@@ -1,7 +1,7 @@
 """A deployment's requests: about bind sources, volumes, images, routes, and the logs of its failed tasks."""
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from msgspec import structs
@@ -10,20 +10,20 @@ from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, Survey, hidden_files
 from swarmpy.features.stacks.plan.deploy.binds import paths_to_inspect
 from swarmpy.features.stacks.plan.deploy.layer_databases import check, replaced_tasks
-from swarmpy.features.stacks.plan.releases import steps
+from swarmpy.features.stacks.plan.releases import coverage, steps, undo
 from swarmpy.features.stacks.plan.route_check import baseline
 from swarmpy.features.stacks.plan.route_check.sample import Query, Sample
 from swarmpy.model.commands import CreateService, UpdateService
 from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.model.objects import Node, Release, RouteCheck, SnapshotScope, User
+from swarmpy.model.objects import Node, Release, RouteCheck, User
 from swarmpy.model.specs import service_view
 from swarmpy.model.streams import failure_logs, layer_databases, local_networks, route_health, traffic
 from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
 from swarmpy.plan.admission import release_data
 from swarmpy.plan.admission.tasks import MAX_PATH_LENGTH
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import coverage, data, history
+from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams import external_volumes, kept_data
 from swarmpy.streams.calls import OpenStream, call_node
@@ -230,26 +230,14 @@ async def with_snapshot(
     last = [step for step in steps if step.kind == "service" and step.command][-1]
     notes: list[str] = []
     if kept.volumes and need.scope.release > history.first_number(state, need.scope.stack) and not rollback:
-        notes += _ways_back(await control.read_state(), need.scope, kept)
+        notes += _undo_notes(await control.read_state(), need.scope.stack, kept)
     reported = replace(last, notes=(*last.notes, *notes), warnings=(*last.warnings, *kept.warnings))
     return [reported if step is last else step for step in steps]
 
 
-def _ways_back(state: ClusterState, scope: SnapshotScope, kept: kept_data.Kept) -> Iterator[str]:
-    """Yield the commands that undo a release that is about to begin, or why none would work."""
+def _undo_notes(state: ClusterState, stack: str, kept: kept_data.Kept) -> list[str]:
+    """Return the command that undoes a release that is about to begin, or why none would work."""
     stored = {(one.name, one.node_id) for one in kept.volumes}
-    if reason := coverage.why_not_undoable(state, scope.stack, stored, state.at + 1):
-        yield f"a rollback cannot return all of this stack's data: {reason}"
-        return
-    failure = data.unrepaired_failure(state, scope.stack)
-    if failure is not None and (advice := data.restore_advice(state, failure)):
-        yield f"release {failure.number} has failed: {advice}"
-        return
-    if failure is not None and not data.is_undoable(state, failure):
-        failure = None
-    command = data.undo_command(state, Release(id="", stack=scope.stack, number=scope.release))
-    if command and (failure is None or state.at - failure.created_at > data.MAX_DEFAULT_AGE):
-        yield f"to undo this release with its data: {command}"
-    if failure is not None:  # this release's own snapshot has its damage
-        command = data.undo_command(state, failure)
-        yield f"to return to before release {failure.number}, which has failed: {command}"
+    if reason := coverage.why_not_undoable(state, stack, stored, state.at + 1):
+        return [f"a rollback cannot return all of this stack's data: {reason}"]
+    return list(undo.before_release(state, stack, kept.id))

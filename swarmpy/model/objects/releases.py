@@ -86,13 +86,15 @@ class ReleaseData(StrictStruct, frozen=True, kw_only=True):
     volumes: tuple[VolumeRestore, ...]
     phase: Literal["reading", "stopping", "replacing", "undoing", "done", "failed"] = "reading"
     kept: tuple[VolumeRestore, ...] = ()
-    """From `replacing` on, the restores that put the replaced data back."""
+    """From `replacing` on, the restores that put the replaced data back. Their `id` is its snapshot's."""
     skips_snapshot: bool = False
     creates: bool = False
     """Whether the volumes are new, as a clone's are. No snapshot keeps them, and an undo removes them."""
     image_volumes: dict[str, ImageVolume] = {}
     """By name, those of the volumes that only an image declares, and that the stack has yet to keep."""
     error: str = ""
+    snapshot: str = ""
+    """The ID of the snapshot that it returns to, if that is known."""
 
 
 class Release(Object, frozen=True, kw_only=True, tag="release"):
@@ -158,11 +160,24 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     """How a site still failed when the release succeeded. A rollback then does not choose this release."""
     earlier_values: tuple[StoredValue, ...] = ()
     """The stored variables that it changed, as they were; see features/stacks/plan/releases/variables.py."""
+    snapshot: str | None = None
+    """The ID of the snapshot that undoes it: that from before it, or of the data that it has replaced. It is
+    "" if there is none, and None if that is not on record.
+    """
+    lacks_data: bool = False
+    """Whether that snapshot could not return all of the stack's data."""
+    was_undone: bool = False
+    """Whether a checkpoint has put back all data that it could have changed."""
 
     @property
     def awaits_data(self) -> bool:
         """Whether its steps wait until its volumes are restored."""
         return self.state == "running" and self.data is not None and self.data.phase != "done"
+
+    @property
+    def has_replaced_data(self) -> bool:
+        """Whether all its volumes were restored."""
+        return self.data is not None and self.data.phase == "done"
 
     @property
     def awaits_verdict(self) -> bool:

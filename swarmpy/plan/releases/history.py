@@ -40,6 +40,18 @@ def latest(state: ClusterState, stack: str) -> Release | None:
     return next(reversed(releases_of(state, stack)), None)
 
 
+def predecessor(state: ClusterState, release: Release) -> Release | None:
+    """Return the last release before this one whose specs are on record."""
+    earlier = (item for item in reversed(releases_of(state, release.stack)) if item.number < release.number)
+    return next((item for item in earlier if item.specs), None)
+
+
+def last_return(state: ClusterState, stack: str) -> Release | None:
+    """Return the stack's last release that has returned data to a snapshot."""
+    returns = (item for item in reversed(releases_of(state, stack)) if item.data and item.data.snapshot)
+    return next((item for item in returns if item.has_replaced_data), None)
+
+
 def baseline(state: ClusterState, release: Release) -> Release | None:
     """Return the last deployment or rollback up to this release."""
     earlier = (one for one in reversed(releases_of(state, release.stack)) if one.number <= release.number)
@@ -159,7 +171,7 @@ def last_using(state: ClusterState, kind: str, name: str) -> int:
     index = state.indexes["release-spec", "file"]
     revisions = state.revisions(REGISTRY[kind], name)
     specs = [spec for revision in revisions for spec in index.get(revision.id, {}).values()]
-    users = (item for spec in specs for item in releases_of(state, spec.stack) if spec.id in _spec_ids(item))
+    users = (item for spec in specs for item in releases_of(state, spec.stack) if spec.id in spec_ids(item))
     return max((item.number for item in users), default=0)
 
 
@@ -178,14 +190,15 @@ def limit(state: ClusterState) -> int:
     return label.DEFAULT_LIMIT
 
 
-def _spec_ids(release: Release) -> tuple[str, ...]:
+def spec_ids(release: Release) -> tuple[str, ...]:
+    """Return the IDs of all `ReleaseSpec` objects that a release keeps."""
     return (*release.specs, *filter(None, release.held.values()))
 
 
 def drop(state: ClusterState, stack: str, dropped: list[Release], unused: set[str]) -> Iterator[Delete]:
     """Delete releases, and those of their specs and of `unused` that no other release has."""
     gone = {item.id for item in dropped}
-    needed = {key for item in releases_of(state, stack) if item.id not in gone for key in _spec_ids(item)}
+    needed = {key for item in releases_of(state, stack) if item.id not in gone for key in spec_ids(item)}
     yield from (Delete("release", key, "release expired") for key in sorted(gone))
-    for key in sorted(unused.union(*map(_spec_ids, dropped)) - needed):
+    for key in sorted(unused.union(*map(spec_ids, dropped)) - needed):
         yield Delete("release-spec", key, "release expired")

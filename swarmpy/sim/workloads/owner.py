@@ -30,7 +30,7 @@ CLOCK_ERROR = 2.5
 _IMPORTED = b" imported"
 _COMMITS: tuple[dict[str, str], ...] = ({}, {}, {"job": BAD_JOB}, {"job": BAD_JOB}, {"web": BAD_WEB})
 """The images that are broken in a commit."""
-_ROLLBACK = re.compile(r"swarmpy stack rollback --data --to \d+(?: acme\w*)+")
+_ROLLBACK = re.compile(r"swarmpy stack rollback --data (?:--to \d+|--at \w+)(?: acme\w*)+")
 _RESTORE = re.compile(
     r"swarmpy snapshot restore(?: --overwrite| --(?:at|from|node) [\w:-]+)+ ([a-z\d/][\w/.-]*\w)"
 )
@@ -415,11 +415,21 @@ class Owner:
         for message in self._sim.messenger.received[RECEIVER]:
             if _GONE.search(message.body) and any(volume in message.body for volume in way.contents):
                 return True
-        if not (target := re.search(r"--to (\d+)", way.command)):
+        if not _ROLLBACK.match(way.command):
             return False
         command = f"swarmpy stack history --format {{{{.Number}}}} {way.stack}"
         latest = int((await self._cluster.run_cli(way.user, command)).text.split()[-1])
-        return int(target[1]) <= latest - KEPT_RELEASES
+        if target := re.search(r"--to (\d+)", way.command):
+            return int(target[1]) <= latest - KEPT_RELEASES
+        return self._later_snapshots(way) >= KEPT_RELEASES
+
+    def _later_snapshots(self, way: WayBack) -> int:
+        """Count the stack's snapshots before releases that are newer than the one which a command names."""
+        own = {"manifest", "reason=release", f"stack={way.stack}"}
+        found = [one for one in self._sim.restic.on_nodes.values() if own <= set(one.tags)]
+        named = (one.time for one in found if one.values("snapshot")[0][:12] in way.command.split())
+        time = min(named, default=math.inf)
+        return sum(one.time > time for one in found)
 
     def _on_replaced(self, shop: Shop, *, is_rollback: bool) -> None:
         releases = self._releases[shop.name]
@@ -551,8 +561,11 @@ class Owner:
         if not is_restored:
             lost = Replacement(volume, min(old), b"", start, start)
             await self._note_ways_back(shop, Result(deployment, is_disturbed=False, replacements=[lost]))
-            await run(OWNER, "swarmpy snapshot create")
-            latest = replace(way, command=f"swarmpy snapshot restore --overwrite {volume}", life=0.0)
+            start = self._ledger.now
+            if (await run(OWNER, "swarmpy snapshot create")).code:
+                return
+            command = f"swarmpy snapshot restore --overwrite {volume}"
+            latest = replace(way, command=command, contents={volume: self._ledger.between(volume, start)})
             await self._follow(latest, may_disturb=False)  # a node that is down gets its latest data unasked
 
     async def _try_as_deployer(self, way: WayBack, volume: str) -> None:

@@ -79,28 +79,26 @@ async def test_a_stack_is_offered_what_each_snapshot_stored_and_still_has(histor
     del history.manifests[expired]
     history.erase("erased")
     _, reply = await user.call("GET", "/swarmpy/v1/stacks/shop/snapshots")
-    assert [
-        [await history.restore(user, *shlex.split(text)[1:]) for text in item["commands"]]
-        for item in reply["snapshots"]
-    ] == [
-        [{"shop_uploads": "kept"}],
-        [{"shop_data": "one"}, {"shop_uploads": "one"}],
-        [{"shop_uploads": "two"}],
-        [{"shop_data": "three"}, {"shop_uploads": "three"}],
-    ]
+    kept, one, two, three = reply["snapshots"]
+    for item, text in ((kept, "kept"), (two, "two")):
+        [command] = item["commands"]
+        assert await history.restore(user, *shlex.split(command)[1:]) == {"shop_uploads": text}
+        assert not item["returnable"]
+    for item in (one, three):
+        assert item["commands"] == [f"swarmpy stack rollback --data --at {item['id'][:12]} shop"]
 
 
-async def test_the_snapshot_of_a_deployment_that_broke_off_is_offered_no_rollback(history):
+async def test_each_snapshot_is_offered_by_its_own_id_even_if_its_deployment_broke_off(history):
     team = history.team
     keys = tuple((name, history.node.id) for name in history.content)
     scope = SnapshotScope(reason="release", stack="shop", release=2, volumes=keys)
-    await history.take(scope)
-    await history.take(scope)
+    taken = [await history.take(scope), await history.take(scope)]
     release = Release(id="second", stack="shop", number=2, changed=("shop_db",), created_at=team.state.at)
     history.change(Put(release))
     _, reply = await team.admin.call("GET", "/swarmpy/v1/stacks/shop/snapshots")
-    kinds = [{text.split()[2] for text in item["commands"]} for item in reply["snapshots"]]
-    assert kinds == [{"restore"}, {"rollback"}]
+    assert [(item["release"], item["returnable"], *item["commands"]) for item in reply["snapshots"]] == [
+        (1, True, f"swarmpy stack rollback --data --at {key} shop") for key in taken
+    ]
 
 
 def forget_stacks(history):
@@ -209,15 +207,9 @@ async def test_a_removed_volume_is_offered_to_its_deployment_and_to_a_restore_of
     assert "volume shop_data was removed, so it starts empty" in warning
     assert await history.restore(user, *RESTORE, "shop_data") == {"shop_data": "last"}
     await history.take()
-    question = await history.restore(user, *RESTORE, "shop_data")
-    offered = [await history.restore(user, *words) for words in commands_in(f"{warning}\n{question}")]
-    assert [one["shop_data"] for one in offered] == ["last", "last", "empty"]
-
-    history.change(Put(replace(history.team.state.volume_on("shop_data", history.node.id), restored_by="r")))
-    assert "choose which one" in await history.restore(user, *RESTORE, "shop_data")
-    history.content["shop_data"] = "chosen"
-    await history.take()
-    assert await history.restore(user, *RESTORE, "shop_data") == {"shop_data": "chosen"}
+    [printed] = commands_in(warning)
+    assert await history.restore(user, *RESTORE, "shop_data") == {"shop_data": "empty"}
+    assert await history.restore(user, *printed) == {"shop_data": "last"}
 
 
 async def test_the_copy_that_a_move_left_does_not_hide_a_removal(history):

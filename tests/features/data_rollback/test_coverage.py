@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan.selection import select, with_folder
+from swarmpy.features.stacks.plan.releases import coverage
 from swarmpy.model.errors import PermissionDenied
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import (
@@ -21,7 +22,6 @@ from swarmpy.model.objects import (
 from swarmpy.model.storage import MAX_BIND_BYTES
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.access.commands import check_rolled_back
-from swarmpy.plan.releases import coverage
 from swarmpy.plan.volumes import folders
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state.changes import Put

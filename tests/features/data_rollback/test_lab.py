@@ -89,9 +89,8 @@ def test_a_bad_migration_is_undone_and_that_is_undone_too(site, tmp_path):
     )
     files = {"app/migrations/0002_drop.py": DROP_COLUMN, "app/views.py": broken}
     log = site.ended(STACK, site.project.push("Drop a column", files), "failed")
-    command = f"swarmpy stack rollback --data --to 1 {STACK}"
+    command = re.search(rf"swarmpy stack rollback --data --at \w+ {STACK}", log)[0]
     assert f"job {STACK}_migrate has run" in log
-    assert command in log
     site.notified(command)
     assert command in re.sub(r"\s+", " ", cluster.swarmpy("status", check=False).stdout)
     wait_until(

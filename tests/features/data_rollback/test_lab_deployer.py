@@ -14,7 +14,7 @@ from tests.e2e.private_labs import new_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.full, pytest.mark.timeout(900)]
 
-UNDO = re.compile(r"swarmpy (stack rollback --data --to \d+ \w+)")
+UNDO = re.compile(r"swarmpy (stack rollback --data --at \w+ \w+)")
 RESTORE = re.compile(r"swarmpy (snapshot restore --overwrite --at \w+ --from w1 \w+)")
 PLACE = {"placement": {"constraints": ["node.hostname==w1"]}, "update_config": {"monitor": "1ms"}}
 JOB = {"placement": PLACE["placement"], "mode": "replicated-job", "restart_policy": {"condition": "none"}}
@@ -76,8 +76,7 @@ def test_failed_releases_are_undone_in_all_volumes_and_folders_but_scratch(pair,
     targets = "/html", "/media", "/uploads", "/db"
     (shop.folder / "html/index.php").touch()
     shop.deploy("good")
-    command = "stack rollback --data --to 1 shop"
-    assert set(UNDO.findall(shop.deploy("bad", code=1))) == {command}
+    [command] = set(UNDO.findall(shop.deploy("bad", code=1)))
     assert set(UNDO.findall(shop.deploy("worse", code=1))) == {command}
     wait_until(lambda: "Release 3 failed" in shop.run("status", 1), 60, "the failure is reported")
     assert set(UNDO.findall(shop.run("status", 1))) == {command}
@@ -101,7 +100,7 @@ def test_beside_the_projects_checkout_data_goes_back_only_by_name(pair, tmp_path
     assert [blog.lines(target) for target in ("/app", "/uploads")] == [["bad"], ["bad"]]
 
     blog.deploy("bad", DEBUG="1")
-    assert "--to 1 blog blog_uploads" in blog.run("stack rollback --data blog blog_uploads", 1)
+    assert "Nothing was changed" in blog.run("stack rollback --data blog blog_uploads", 1)
     blog.run("stack rollback --data --to 1 blog blog_uploads")
     assert [blog.lines(target) for target in ("/app", "/uploads")] == [["bad"], []]
 

@@ -9,34 +9,34 @@ import pytest
 
 from swarmpy.api.resources.services import ServicesApi
 from swarmpy.api.volumes.operations import VolumeOperations
-from swarmpy.features.data_rollback.plan.choice import choose_releases
+from swarmpy.features.data_rollback.plan import lookup
 from swarmpy.features.history.plan.actions import action_events
 from swarmpy.features.snapshots.leader.retention import Retention
+from swarmpy.features.snapshots.plan import moments
+from swarmpy.features.snapshots.plan.later_releases import changes_since
 from swarmpy.features.snapshots.plan.selection import ROLLING_BACK
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.stacks.plan.deploy import Stack, services
 from swarmpy.features.stacks.plan.deploy.draft import Draft
+from swarmpy.features.stacks.plan.releases import undo
 from swarmpy.features.stacks.plan.releases.problems import release_problems
-from swarmpy.features.stacks.streams import _ways_back
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.ids import derive_id
 from swarmpy.model.labels import dependencies, routes
 from swarmpy.model.lifecycle import Role
-from swarmpy.model.objects import Declared, Release, Snapshot, SnapshotScope, VolumeRestore, VolumeSnapshot
+from swarmpy.model.objects import Declared, Release, Snapshot, VolumeRestore
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.orchestrator.update_failures import rollback_command
 from swarmpy.plan.problem_types import DAY, Facts
 from swarmpy.plan.releases import history
-from swarmpy.plan.releases.data import changes_since, way_back
+from swarmpy.plan.releases.data import return_command
 from swarmpy.plan.restore import restore as restore_state
 from swarmpy.plan.settings.specs import with_routes, with_values
 from swarmpy.ports.audit import current_caller
 from swarmpy.sim.fakes.snapshots.restic import SimRestic
-from swarmpy.state.changes import Delete
-from swarmpy.streams.kept_data import Kept
 from tests.features.data_rollback.shop import HOMES, SERVICES, Shop, slow_commits
 from tests.features.rules import RULES
 from tests.sim.selection import sample
@@ -45,6 +45,16 @@ from tests.sim.selection import sample
 @pytest.fixture
 def shop(monkeypatch):
     return Shop(monkeypatch)
+
+
+def undo_of(state, number):
+    """Return the command that names the snapshot before a release."""
+    return return_command("shop", history.numbered(state, "shop", number).snapshot)
+
+
+def listed(refusal):
+    """Return the IDs in a refusal's list of snapshots."""
+    return re.findall(r"\n  (\w{12}) ", refusal.value.message)
 
 
 async def edit(shop, name, change):
@@ -67,7 +77,11 @@ def test_code_and_data_go_back_together_and_forward_again_with_every_write(shop)
         assert (await shop.ended()).restores == 1
         shop.assert_version(b"1")
         assert reply["data"]["undo"] == "swarmpy stack rollback --data --to 2 shop"
-        await shop.roll_back(to=2)
+        state = await shop.state()
+        first = history.numbered(state, "shop", 3)
+        assert reply["data"]["snapshot"] == first.data.snapshot == history.numbered(state, "shop", 2).snapshot
+        assert (await shop.roll_back(to=2, dry_run=True))["data"]["snapshot"] == first.snapshot
+        await shop.roll_back(snapshot=first.snapshot[:12])
         await shop.ended()
         shop.assert_version(b"2")
         assert all(data.startswith(present[name]) for name, data in shop.content().items())
@@ -168,12 +182,9 @@ def test_the_release_after_a_failed_rollback_prints_a_command_that_undoes_it(sho
             await shop.roll_back()
             assert (await shop.ended()).state == "failed"
         shop.is_watching = False
-        state = await shop.state()
-        entries = [VolumeSnapshot(name=one.name, node_id=one.node_id) for one in state.volumes]
-        scope = SnapshotScope(reason="release", stack="shop", release=4)
-        [line] = _ways_back(state, scope, Kept(volumes=entries))
         await shop.deploy(3)
-        await shop.roll_back(to=int(re.search(r"--to (\d+)", line)[1]))
+        state = await shop.state()
+        await shop.roll_back(snapshot=undo.command(state, history.latest(state, "shop")).split()[-2])
         assert (await shop.ended()).state == "succeeded"
         shop.assert_version(b"2")
 
@@ -373,14 +384,11 @@ def test_a_job_that_keeps_trying_does_not_run_on_the_restored_data(shop):
         await shop.submit("shop_migrate", 3, "migrate:3", job=True)
         await asyncio.sleep(5)
         state = await shop.state()
-        assert way_back(state, history.latest(state, "shop")) == (
+        assert undo.advice(state, history.latest(state, "shop")) == (
             "job shop_migrate has run, which a rollback does not undo: "
-            "'swarmpy stack rollback --data --to 2 shop' brings the data back too"
+            f"'{undo_of(state, 3)}' brings the data back too"
         )
-        reply = await shop.roll_back()
-        assert reply["data"]["notes"] == [
-            "release 3 of stack shop is newer than this data, and ran job shop_migrate"
-        ]
+        await shop.roll_back()
         assert (await shop.ended()).state == "succeeded"
         assert (await shop.state()).service_named("shop_migrate") is None
 
@@ -495,32 +503,20 @@ def test_after_a_series_of_failed_releases_the_data_is_from_before_the_first(sho
     async def scenario():
         await fail_a_migration(shop, 3)
         if between == "rollback":
-            undo = Release(id="undo", stack="shop", source="rollback", restores=2)
-            await send(shop, c.StartRelease(release=undo))
+            back = Release(id="undo", stack="shop", source="rollback", restores=2)
+            await send(shop, c.StartRelease(release=back))
         elif between == "variable":
             await shop.submit("shop_front", 9, "web:2", env=["DEBUG=1"])
         await asyncio.sleep(40)
         last = await fail_a_migration(shop, 4)
         state = await shop.state()
         for text in (last.reason, *fixes(state, state.at)):
-            assert re.findall("'(swarmpy stack rollback.*?)'", text) == [
-                "swarmpy stack rollback --data --to 2 shop"
-            ]
+            assert re.findall("'(swarmpy stack rollback.*?)'", text) == [undo_of(state, 3)]
+        [line] = undo.before_release(state, "shop", "next")
+        assert line.endswith(undo_of(state, 3))
         assert (await shop.roll_back())["target"]["number"] == 2
         await shop.ended()
         assert b"<" not in shop.content()["data"]
-
-    shop.after_two_releases(scenario)
-
-
-def test_a_failed_release_that_cannot_reach_the_data_begins_no_series(shop):
-    async def scenario():
-        shop.is_watching = False
-        await shop.submit("shop_front", 3, "crash:3")
-        await asyncio.sleep(120)
-        assert (await shop.latest()).state == "failed"
-        assert "--to 3 shop" in (await fail_a_migration(shop, 4)).reason
-        assert (await shop.roll_back(dry_run=True))["target"]["number"] == 3
 
     shop.after_two_releases(scenario)
 
@@ -531,11 +527,16 @@ def test_a_series_that_began_over_a_day_ago_offers_both_choices(shop):
         last = await fail_a_migration(shop, 4)
         state = await shop.state()
         now = first.created_at + DAY + 1
-        with pytest.raises(FailedPrecondition, match="release 3 is over a day old") as refusal:
-            choose_releases(now, state, last, None)
-        for text in (refusal.value.message, *fixes(state, now)):
-            assert re.findall(r"--data --to (\d) shop", text) == ["2", "3"]
-        assert [choose_releases(now, state, last, to)[1].number for to in (2, 3)] == [3, 4]
+        with pytest.raises(lookup.InDoubtError, match="release 3 is over a day old"):
+            lookup.last_change(now, state, "shop")
+        [fix] = fixes(state, now)
+        assert re.findall("'(swarmpy .*?)'", fix) == [undo_of(state, 3), undo_of(state, 4)]
+        lines = list(undo.before_release(state.with_changes([], at=now), "shop", "next"))
+        assert [line.split()[-2] for line in lines] == ["next", first.snapshot[:12]]
+        assert [(await shop.roll_back(to=to, dry_run=True))["data"]["snapshot"] for to in (2, 3)] == [
+            first.snapshot,
+            last.snapshot,
+        ]
 
     shop.after_two_releases(scenario)
 
@@ -546,8 +547,9 @@ def test_a_long_series_of_failures_does_not_push_its_first_out_of_the_history(sh
         for version in range(3, 8):
             await fail_a_migration(shop, version)
         assert (await shop.roll_back(dry_run=True))["target"]["number"] == 2
-        with pytest.raises(FailedPrecondition, match="release 4 has expired"):
+        with pytest.raises(FailedPrecondition, match="release 4 has expired") as refusal:
             await shop.roll_back(to=3)
+        assert len(listed(refusal)) >= 5
 
     shop.after_two_releases(scenario)
 
@@ -558,13 +560,9 @@ def test_after_a_change_of_only_a_variable_the_release_must_be_named(shop):
         await shop.ended()
         with pytest.raises(FailedPrecondition, match="release 3 ran no job and no new image") as refusal:
             await shop.roll_back()
-        assert re.findall("'swarmpy (.*?)'", refusal.value.message) == [
-            "stack rollback --data --to 1 shop",
-            "stack rollback shop",
-        ]
-        with pytest.raises(FailedPrecondition, match="--to 1 shop data'"):
-            await shop.roll_back(volumes=("data",))
-        await shop.roll_back(to=1)
+        key = history.numbered(await shop.state(), "shop", 2).snapshot[:12]
+        assert key in listed(refusal)
+        await shop.roll_back(snapshot=key)
         await shop.ended()
         shop.assert_version(b"1")
 
@@ -618,27 +616,20 @@ async def remove_stack(shop):
     await asyncio.sleep(120)
 
 
-def test_a_first_release_that_fails_on_existing_data_prints_a_restore_from_before_it(shop):
+def test_a_first_release_that_fails_on_existing_data_returns_the_data_alone(shop):
     async def scenario():
         await remove_stack(shop)
         await shop.submit("shop_db", 3, "web:3")
         first = await fail_a_migration(shop, 3)
-        [command] = re.findall("'(swarmpy snapshot restore .*? data)'", first.reason)
+        [command] = re.findall("'(swarmpy stack rollback .*?)'", first.reason)
         await asyncio.sleep(40)
         last = await fail_a_migration(shop, 4)
-        with pytest.raises(FailedPrecondition, match="is the first") as refusal:
-            await shop.roll_back()
         state = await shop.state()
-        entries = [VolumeSnapshot(name=one.name, node_id=one.node_id) for one in state.volumes]
-        scope = SnapshotScope(reason="release", stack="shop", release=last.number + 1)
-        before_next = " ".join(_ways_back(state, scope, Kept(volumes=entries)))
-        for text in (last.reason, refusal.value.message, before_next, *fixes(state, state.at)):
+        for text in (last.reason, *undo.before_release(state, "shop", "next"), *fixes(state, state.at)):
             assert command in text
-            assert "--to" not in text
-        forgotten = state.with_changes([Delete("snapshot", run.id) for run in state.snapshots])
-        assert re.findall("'(swarmpy .*?)'", way_back(forgotten, last)) == ["swarmpy snapshot ls"]
-        await send(shop, c.RemoveService(service=derive_id("shop_migrate")))
-        await shop.restore("data", re.search(r"--at (\w+)", command)[1])
+        assert (await shop.roll_back())["data"]["snapshot"].startswith(command.split()[-2])
+        while (await shop.latest()).state == "running":
+            await asyncio.sleep(0.5)
         assert shop.content()["data"].startswith(shop.written["data"])
         assert b"<" not in shop.content()["data"]
 
@@ -655,5 +646,20 @@ def test_a_rollback_that_was_printed_before_stack_rm_restores_no_later_data(shop
         first, _ = history.releases_of(await shop.state(), "shop")
         await shop.roll_back(to=first.number)
         assert (await shop.ended()).state == "succeeded"
+
+    shop.after_two_releases(scenario)
+
+
+def test_a_release_without_a_snapshot_on_record_still_goes_back_by_its_number(shop, monkeypatch):
+    monkeypatch.setattr(undo, "with_snapshot", lambda _now, _state, release: release)
+    monkeypatch.setattr(moments, "releases_in", lambda *_: ())
+
+    async def scenario():
+        state = await shop.state()
+        assert undo.command(state, history.latest(state, "shop")).endswith("--data --to 1 shop")
+        for to, tag in ((1, b"1"), (2, b"2"), (None, b"1")):
+            await shop.roll_back(to=to)
+            assert (await shop.ended()).snapshot is None
+            shop.assert_version(tag)
 
     shop.after_two_releases(scenario)

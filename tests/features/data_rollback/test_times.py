@@ -84,7 +84,7 @@ def test_the_snapshot_before_a_release_belongs_to_the_release_before(shop):
     shop.after_two_releases(scenario)
 
 
-def test_a_newer_copy_of_one_volume_is_named_and_taken_only_if_the_other_is_long_overdue(shop, monkeypatch):
+def test_a_newer_copy_of_one_volume_is_named_and_never_mixed_with_an_older_one(shop, monkeypatch):
     async def scenario():
         await shop.snapshot()
         newer = await snapshot_of(shop, "data")
@@ -94,14 +94,32 @@ def test_a_newer_copy_of_one_volume_is_named_and_taken_only_if_the_other_is_long
             f"volume data has a newer copy, .* snapshot {newer.id[:12]}", plan["data"]["notes"][0]
         )
         monkeypatch.setattr(moments, "MAX_STEP_BACK", 0)
-        plan = await shop.roll_back(dry_run=True, at=await now(shop))
-        assert len(times(plan)) == 2
-        assert "different times" in plan["data"]["notes"][0]
+        with pytest.raises(FailedPrecondition, match=r"has all the volumes(.|\n)*of the whole cluster"):
+            await shop.roll_back(at=await now(shop))
+        plan = await shop.roll_back(dry_run=True, at=await now(shop), volumes=("data",))
+        assert plan["data"]["snapshot"] == newer.id
 
     shop.after_two_releases(scenario)
 
 
-def test_without_the_release_the_printed_command_returns_the_data_alone(shop, monkeypatch):
+def test_a_snapshot_has_its_release_after_that_has_expired(shop, monkeypatch):
+    async def scenario():
+        shop.is_watching = False
+        key = await shop.snapshot()
+        monkeypatch.setattr(history, "limit", lambda _state: 2)
+        for version in (3, 4, 5):
+            await shop.deploy(version)
+        assert history.releases_of(await shop.state(), "shop")[0].number > 2
+        assert (await shop.roll_back(snapshot=key[:12]))["target"]["number"] == 2
+        assert (await shop.ended()).state == "succeeded"
+        assert [tag for _, _, tag in shop.containers()] == [b"2"] * 3
+
+    shop.after_two_releases(scenario)
+
+
+def test_for_an_older_snapshot_without_its_release_the_data_returns_alone(shop, monkeypatch):
+    monkeypatch.setattr(moments, "releases_in", lambda *_: ())
+
     async def scenario():
         shop.is_watching = False
         key = await shop.snapshot()
@@ -109,9 +127,9 @@ def test_without_the_release_the_printed_command_returns_the_data_alone(shop, mo
         monkeypatch.setattr(history, "limit", lambda _state: 2)
         for version in (3, 4):
             await shop.deploy(version)
-        with pytest.raises(FailedPrecondition, match="has expired, so nothing was changed") as refusal:
+        with pytest.raises(FailedPrecondition, match="is not on record, so nothing was changed") as refusal:
             await shop.roll_back(at=at)
-        assert refusal.value.message.endswith(f"'swarmpy stack rollback --data --at {key[:12]} --to 4 shop'")
+        assert refusal.value.message.endswith(f"'swarmpy stack rollback --data --at {key[:12]} shop --to 4'")
         reply = await shop.roll_back(snapshot=key[:12], to=4)
         assert (await shop.ended()).restores == 4
         assert [one["name"] for one in reply["data"]["volumes"]] == ["data", "files"]

@@ -69,7 +69,7 @@ class Shop:
         self.shell(f"dd if=/dev/urandom of=/data/{name} bs=1M count={mebibytes}")
 
     def undo(self, output, *flags, status=0, via="m1"):
-        command = re.search(r"swarmpy (stack rollback --data --to \d+ shop)", output)[1]
+        command = re.search(r"swarmpy (stack rollback --data --at \w+ shop)", output)[1]
         return self.run(*shlex.split(command), *flags, status=status, via=via)
 
     def wait_until_stored(self, via="m1"):

@@ -7,12 +7,12 @@ from swarmpy.api.errors import HttpError
 from swarmpy.features.snapshots.api.settings import Update, updated
 from swarmpy.features.snapshots.plan import (
     admission,
+    restore_points,
     retention,
     schedule,
     selection,
     status,
     verification,
-    ways_back,
 )
 from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.features.snapshots.plan.problems import snapshot_problems
@@ -211,7 +211,10 @@ def test_no_command_restores_a_volume_from_a_snapshot_that_is_older_than_it():
     state = state.with_changes([Put(volume("new"))], state.version + 1, NOON + HOUR)
     runs = [Snapshot(id=f"s{hours}", restic_id="r", started_at=NOON + hours * HOUR) for hours in (0, 2)]
     before_0_9 = ResticSnapshot(id="r", time=0, host="", tags=("complete",))
-    found = ways_back.StackWays(state, "shop", Access(state, None)).of(
+    found = restore_points.StackPoints(state, "shop", Access(state, None)).of(
         runs, {run.id: before_0_9 for run in runs}
     )
-    assert [[text.split()[-1] for text in found[run.id]] for run in runs] == [["old"], ["new", "old"]]
+    assert [[text.split()[-1] for text in found[run.id].commands] for run in runs] == [
+        ["old"],
+        ["new", "old"],
+    ]

@@ -11,8 +11,7 @@ from swarmpy.plan.admission.held_services import without_hold
 from swarmpy.plan.admission.service import UNFINISHED_UPDATE_STATES
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import data, history
-from swarmpy.plan.volumes import checkpoints, saved
+from swarmpy.plan.volumes import checkpoints
 from swarmpy.plan.volumes.checkpoints import image_of
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.changes import Change, Put
@@ -138,35 +137,9 @@ def _restore(now: int, state: ClusterState, service: Service, key: str) -> list[
     if checkpoint.id != key:
         obstacle = "a newer one has just replaced it"
     if obstacle:
-        obstacle += _snapshot_advice(state, checkpoint)
         raise FailedPrecondition(f"service {service.name} cannot return to its checkpoint: {obstacle}")
     restored = replace(checkpoint, image=image_of(service.spec), spec=service.spec)
     return lifecycle.begin_restore(now, state, restored, requested=True)
-
-
-def _snapshot_advice(state: ClusterState, checkpoint: Checkpoint) -> str:
-    """Name the snapshot from before the release that the checkpoint is from, if the cluster takes any."""
-    if state.cluster is None or state.cluster.snapshots is None:
-        return ""
-    releases = (
-        item
-        for item in history.releases_of(state, checkpoint.stack)
-        if item.created_at <= checkpoint.created_at
-    )
-    last = next((item for item in reversed(list(releases)) if data.may_change_data(state, item)), None)
-    if last is not None and data.is_undoable(state, last):
-        command = data.undo_command(state, last)
-        return f". To return to the snapshot from before release {last.number}, run '{command}'"
-    keys = [(name, checkpoint.node_id) for name in checkpoint.volumes]
-    runs = (run for run in saved.history(state, scoped=True) if run.precedes_release and run.restic_id)
-    own = [
-        run.id for run in runs if keys[0] in run.keys and (run.copy or run.created_at) <= checkpoint.number
-    ]
-    commands = (saved.restore_command(state, key, own[-1] if own else "ID", overwrite=True) for key in keys)
-    return (
-        ". For the snapshot from before that update, see 'swarmpy snapshot ls', roll the service back, "
-        "and run " + " and ".join(f"'{command}'" for command in commands)
-    )
 
 
 COMMANDS = (Declaration(AdvanceCheckpoint, _advance, audit=ROUTINE),)

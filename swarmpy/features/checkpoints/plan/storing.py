@@ -11,11 +11,12 @@ from msgspec.structs import replace
 from swarmpy.features.snapshots.plan import scopes
 from swarmpy.features.snapshots.plan.exclusion import excluded_names
 from swarmpy.features.snapshots.plan.schedule import settings_of
+from swarmpy.features.stacks.plan.releases import undo
 from swarmpy.model.ids import derive_id
 from swarmpy.model.objects import Checkpoint, Release, Snapshot, SnapshotScope, VolumeRestore, VolumeSnapshot
 from swarmpy.model.streams.checkpoints import Step
 from swarmpy.plan.lookup import needs
-from swarmpy.plan.releases import data, history, local_copies
+from swarmpy.plan.releases import history, local_copies
 from swarmpy.plan.volumes.saved import Key, data_of
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -91,7 +92,7 @@ def _has_related_data(state: ClusterState, checkpoint: Checkpoint, release: Rele
     database. After a job, which may have taken long, it holds for all of the stack's.
     """
     services = history.service_names(state, release.stack)
-    if not data.jobs_run(state, release):
+    if not undo.jobs_run(state, release):
         service = state.service_named(checkpoint.service)
         services &= {one.name for one in needs.needed(state, service)} if service else set()
     services.add(checkpoint.service)

@@ -25,6 +25,7 @@ from swarmpy.features.stacks.plan.deploy.model import render_step
 from swarmpy.features.stacks.plan.releases import rollback
 from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.features.stacks.plan.releases.execution import check_idle
+from swarmpy.features.stacks.plan.releases.undo import by_release
 from swarmpy.features.stacks.plan.settings import deployment
 from swarmpy.model.commands import CreateNetwork, StartClone
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -95,8 +96,9 @@ class Cloning:
             moment = await finder.stack(self._source)
             self._data.moment = moment
             self._notes += moment.notes
-            if moment.release is not None:
-                with_specs, release, notes = without_failures(state, moment.release)
+            with_specs, release = moment.with_release(state)
+            if release is not None:
+                with_specs, release, notes = without_failures(with_specs, release)
                 original = blueprint.earlier(with_specs, release)
                 self._notes += notes
             elif not self._params.overwrite:
@@ -197,7 +199,7 @@ class Cloning:
         )
         message = f"data of {self._source}"
         release = replace(release, message=message, steps=stored.pack(stored.from_plan(steps)), data=data)
-        undo = f"swarmpy stack rollback --data --to {present_number(state, clone.id)} {clone.id}"
+        undo = by_release(clone.id, present_number(state, clone.id))
         return await self._submit(clone, release, latest.number, steps) | {"undo": undo}
 
     async def _copy_data(

@@ -74,6 +74,8 @@ def _advance(
         ledger.end(release, Verdict("failed", f"the data is as it was: {command.data.error}"))
     elif command.data.phase == "done":
         ledger.apply(creation.kept_volumes(state, command.data))
+        if release.snapshot is not None and command.data.kept:
+            release = replace(release, snapshot=command.data.kept[0].id)
         execution.apply_steps(ledger, replace(release, applied_at=now), admit, at_least=0)
     else:
         ledger.put(release)

@@ -70,8 +70,6 @@ class Chooser:
                 f"snapshot {manifest.id[:SHORT_ID_LENGTH]} has no volume {wanted.name}. "
                 f"{choice.nearest(state, wanted, manifest, parts)}"
             ) from error
-        if choice.may_be_recreated(state, wanted, entry):
-            choice.check_one_volume(state, wanted, entry, await self._parts())
         return entry
 
     async def check_exact(self, manifest: Manifest, commands: Sequence[RestoreVolumes]) -> None:

@@ -1,12 +1,13 @@
-"""Reads the manifests from which `moments.choose` picks a stack's data."""
+"""Reads the manifests from which a stack's data and release are taken."""
 
 import dataclasses
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
+from contextlib import suppress
 
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.api.volume_restores import find_own_manifest, own_listings, restic_errors
-from swarmpy.features.snapshots.plan import choice, moments
+from swarmpy.features.snapshots.plan import choice, moments, uploads
 from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.snapshots.streams.repository import manifests
@@ -16,7 +17,7 @@ from swarmpy.model.objects import User
 from swarmpy.model.snapshots import REPLACED, Manifest, Part, erased_ids, stored_name
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.releases import history
+from swarmpy.plan.releases import history, local_copies
 from swarmpy.plan.volumes.saved import data_of
 from swarmpy.state.cluster_state import ClusterState
 
@@ -43,15 +44,43 @@ class Finder:
         self._manifests: dict[int | str | None, Manifest] = {}
 
     async def stack(self, stack: str) -> moments.Moment:
-        """Return the stack as it was. It has at least one volume."""
+        """Return the stack as the repository has it. It has at least one volume."""
         state = self._state
         names = {name for name, _ in data_of(state, history.service_names(state, stack))}
-        latest = await self.latest(names)
-        entries = moments.of_stack(state, stack, latest)
-        if not entries:
-            raise await self.refusal(latest, names, f"data of stack {stack}")
-        moment = moments.choose(state, stack, latest, await self.earlier(entries))
-        if names <= {name for name, _ in moment.entries}:
+        manifest = await self.latest(names)
+        if not (newest := moments.of_stack(state, stack, manifest)):
+            raise await self.refusal(manifest, names, f"data of stack {stack}")
+        earlier = await self.earlier(newest)
+        entries = moments.together(newest, moments.of_stack(state, stack, earlier) if earlier else {})
+        if (key := moments.snapshot_of(entries)) not in ("", manifest.id):
+            with suppress(NotFound):  # it has expired, and a later manifest repeats its entries
+                manifest = await self._read(key)
+        return await self._advised(moments.at(state, stack, manifest, entries, newest), names)
+
+    async def snapshots(self, stack: str, keys: Sequence[str]) -> moments.Moment:
+        """Return the stack as of a snapshot, also one that is still local. Further IDs are parts of it."""
+        state = self._state
+        names = {name for name, _ in data_of(state, history.service_names(state, stack))}
+        first, *others = [part for key in keys for part in await self._parts(key)]
+        found = {(one.name, one.node_id): one for part in (first, *others) for one in part.own_volumes}
+        manifest = replace(first, volumes=tuple(replace(one, snapshot_id=first.id) for one in found.values()))
+        if not (entries := moments.of_stack(state, stack, manifest)):
+            raise await self.refusal(manifest, names, f"data of stack {stack}")
+        return await self._advised(moments.at(state, stack, manifest, entries, entries), names)
+
+    async def _parts(self, key: str) -> list[Manifest]:
+        """Return a snapshot, and those into which `uploads.split` has put the copies stored later."""
+        for run in self._state.snapshots:
+            if run.local_keys and run.id.startswith(key):
+                return [local_copies.manifest_of(self._state, run)]
+        parts = [await self._read(key)]
+        if parts[0].errors and parts[0].scope:
+            with suppress(NotFound):
+                parts += await self._parts(uploads.rest_id(parts[0].id))
+        return parts
+
+    async def _advised(self, moment: moments.Moment, names: set[str]) -> moments.Moment:
+        if names <= {name for name, _ in moment.entries} or any(one.copy for one in moment.manifest.volumes):
             return moment
         return dataclasses.replace(moment, advice=await self._nearest(moment.manifest, names))
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence, Set
 from msgspec.structs import replace
 
 from swarmpy.api.render import Json, timestamp
-from swarmpy.features.snapshots.plan import retention, schedule, status, ways_back
+from swarmpy.features.snapshots.plan import restore_points, retention, schedule, status
 from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings
@@ -51,6 +51,7 @@ def snapshot(item: Snapshot) -> Json:
         "type": "verification" if item.verify else "snapshot",
         "scheduled": item.scheduled,
         "scope": item.scope and _scope(item.scope),
+        "reason": _reason(item),
         "state": "local" if item.state == "failed" and item.local_keys else item.state,
         "started_at": _time(item.started_at or item.requested_at),
         "taken_at": _time(max(own, default=item.started_at or item.requested_at)),
@@ -84,7 +85,20 @@ def snapshot(item: Snapshot) -> Json:
 
 def _scope(scope: SnapshotScope) -> Json:
     names = sorted({name for name, _ in scope.volumes})
-    return {"reason": scope.reason, "stack": scope.stack, "release": scope.release or None, "volumes": names}
+    is_checkpoint = scope.reason == "release" and not scope.release  # it has only one service's data
+    stack = "" if is_checkpoint else scope.stack
+    return {"reason": scope.reason, "stack": stack, "release": scope.release or None, "volumes": names}
+
+
+def _reason(item: Snapshot) -> str:
+    if (scope := item.scope) is None:
+        return "scheduled" if item.scheduled else "of the whole cluster"
+    if scope.release and scope.stack:
+        kind = "release" if scope.reason == "release" else "the rollback in release"
+        return f"before {kind} {scope.release}"
+    volumes = ", ".join(sorted({name for name, _ in scope.volumes}))
+    texts = {"request": "requested", "release": f"of {volumes}, before a release"}
+    return texts.get(scope.reason, f"before {volumes} was {scope.reason}")
 
 
 def listing(
@@ -122,12 +136,15 @@ def listing(
         items[key] |= _taken_at(filter(access.allows_part, stored[key].own_parts))
     if not stack:
         return list(items.values())
-    ways = ways_back.StackWays(state, stack, access, erased_ids(found or ()) | gone)
-    commands = ways.of(ordered, stored)
+    points = restore_points.StackPoints(state, stack, access, erased_ids(found or ()) | gone)
     for key in (key for key in items.keys() & stored.keys() if stored[key].parts):
-        parts = list(ways.parts(key, stored[key]))
+        parts = list(points.parts(key, stored[key]))
         items[key] |= {"stored": len(parts), "size": sum(part.size for part in parts)} | _taken_at(parts)
-    return [item | {"commands": commands[key]} for key, item in items.items() if key in commands]
+    return [
+        items[key] | {"commands": one.commands, "release": one.release, "returnable": one.is_whole}
+        for key, one in points.of(ordered, stored).items()
+        if key in items
+    ]
 
 
 def _taken_at(parts: Iterable[Part]) -> Json:
@@ -199,7 +216,7 @@ def volumes(now: int, state: ClusterState, access: Access) -> dict[Key, Json]:
             | {"error": "" if access.user else item.error}
             | {"restic_id": entry.restic_id, "directory": entry.directory}
             | {"left_out": entry.left_out, "space": entry.space}
-            | {"command": ways_back.to_last_good(state, entries, key) if entry.taken_at else ""}
+            | {"command": restore_points.to_last_good(state, entries, key) if entry.taken_at else ""}
         )
     return found
 

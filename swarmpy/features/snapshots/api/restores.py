@@ -40,7 +40,6 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan import images
 from swarmpy.plan.access.commands import check_data
 from swarmpy.plan.access.roles import DEPLOY
-from swarmpy.plan.releases import data
 from swarmpy.plan.restore import DEFAULT_GRACE
 from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.mounts import node_name
@@ -52,6 +51,7 @@ lazy from swarmpy.features.snapshots.api.files import send_path
 lazy from swarmpy.features.snapshots.api.lost_node import NodeRestore
 lazy from swarmpy.features.snapshots.api.moments import Finder
 lazy from swarmpy.features.snapshots.plan import files
+lazy from swarmpy.features.snapshots.plan.later_releases import changes_since
 lazy from swarmpy.features.snapshots.plan.owners import Access
 lazy from swarmpy.features.snapshots.streams.cluster import load_images, load_state
 
@@ -162,7 +162,7 @@ class RestoresApi:
                 {"message": f"Chose snapshot {entry.snapshot_id[:SHORT_ID_LENGTH]} of {taken} (UTC)"}
             )
             services = {one.service for one in entry.users} if new_name == name else set()
-            later = data.changes_since(await self._context.control().read_state(), services, entry.taken_at)
+            later = changes_since(await self._context.control().read_state(), services, entry.taken_at)
             for warning in (*_warnings(manifest, entry, commands, chosen=bool(query.get("from"))), *later):
                 await output.emit({"warning": warning})
             fields = {"volume": name, "snapshot": entry.snapshot_id, "overwrite": overwrite}

@@ -134,23 +134,10 @@ def _follow(parsed: ParsedArgs, client: Client, key: str) -> dict[str, Any]:
 
 
 def _describe(scope: dict[str, Any]) -> str:
-    is_checkpoint = scope["reason"] == "release" and not scope["release"]  # of one service only
-    subject = ", ".join(scope["volumes"]) if is_checkpoint or not scope["stack"] else scope["stack"]
+    subject = scope["stack"] or ", ".join(scope["volumes"])
     if scope["reason"] == "release":
         return f"{subject} before release {scope['release'] or ''}".rstrip()
     return f"{'stack' if scope['reason'] == 'request' else scope['reason']} {subject}"
-
-
-def _reason(item: dict[str, Any]) -> str:
-    scope = item["scope"]
-    if scope is None:
-        return "scheduled" if item["scheduled"] else "of the whole cluster"
-    if scope["release"]:
-        kind = "release" if scope["reason"] == "release" else "the rollback in release"
-        return f"before {kind} {scope['release']}"
-    volumes = ", ".join(scope["volumes"])
-    texts = {"request": "requested", "release": f"of {volumes}, before a release"}
-    return escape_control(texts.get(scope["reason"], f"before {volumes} was {scope['reason']}"))
 
 
 def _row(item: dict[str, Any], *, full: bool) -> dict[str, str]:
@@ -202,7 +189,10 @@ def ls(parsed: ParsedArgs) -> int:
         rows = [_row(item, full=quiet or bool(format_)) for item in items]
         headers = _HEADERS
         if stack:
-            rows = [row | {"Reason": _reason(item)} for row, item in zip(rows, items, strict=True)]
+            rows = [
+                row | {"Reason": escape_control(item["reason"])}
+                for row, item in zip(rows, items, strict=True)
+            ]
             headers = _STACK_HEADERS
     on_request = {"ResticID": "RESTIC ID"} | (
         {"Directory": "DIRECTORY"} if parsed.get_bool("volumes") else {}

@@ -166,7 +166,8 @@ class Capture:
             stored = await self._read_repository()
             now = self._resources.clock.now()
             previous = None if self._run.is_of_replaced_data else self._previous
-            manifest, run = conclude(now, self._state, self._run, results, previous, stored)
+            latest = self._resources.state()
+            manifest, run = conclude(now, self._state, self._run, results, previous, stored, latest)
             return replace(run, restic_id=await write_manifest(self._restic, self._repository, manifest))
 
     async def _list_volumes(self, nodes: Iterable[Node]) -> dict[str, list[LocalVolume] | str]:

@@ -10,15 +10,8 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.snapshots import Manifest, Part, ResticSnapshot, SavedVolume, stored_name
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.problem_types import DAY
-from swarmpy.plan.volume_lifecycle.sources import holder_id
-from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.saved import restore_command, short_time
 from swarmpy.state.cluster_state import ClusterState
-
-NEW_FOR = 7 * DAY
-"""For this long, a volume that has taken a removed one's name may be the result of a mistake."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -119,34 +112,3 @@ def nearest(state: ClusterState, wanted: Wanted, manifest: Manifest, parts: Sequ
     """Offer the last of the parts before a snapshot, and the first after it."""
     found = _around(parts, manifest.started_at)
     return _offer(f"as of {short_time(one.taken_at)}, '{wanted.command(state, one)}'" for one in found)
-
-
-def may_be_recreated(state: ClusterState, wanted: Wanted, entry: SavedVolume) -> bool:
-    """Return whether a request for the latest would read a new volume that started empty.
-
-    With the volume lost, the request is the printed advice, which states the time of this entry.
-    """
-    record = state.volume_on(entry.name, holder_id(state, entry))
-    if wanted.at is not None or record is None or entry.was_restored or replicas.active(state, entry.name):
-        return False
-    is_present = is_reachable(state.nodes.get(record.node_id)) and not record.missing
-    return (
-        is_present and not record.earlier_nodes and state.at - NEW_FOR < record.created_at <= entry.taken_at
-    )
-
-
-def check_one_volume(state: ClusterState, wanted: Wanted, entry: SavedVolume, parts: Iterable[Part]) -> None:
-    """Raise FailedPrecondition if an entry that `may_be_recreated` follows a volume that was removed."""
-    new = state.volume_on(entry.name, holder_id(state, entry))
-
-    def is_removed(part: Part) -> bool:
-        record = state.volume_on(entry.name, part.node_id) or new
-        return record is not None and part.taken_at < record.created_at
-
-    own = (one for one in parts if one.name == entry.name and one.in_use and is_removed(one))
-    if removed := max(own, key=lambda one: one.taken_at, default=None):
-        raise FailedPrecondition(
-            f"volume {entry.name} was removed and created again, so choose which one to restore: the removed "
-            f"one as of {short_time(removed.taken_at)}, '{wanted.command(state, removed)}'; or the new one "
-            f"as of {short_time(entry.taken_at)}, '{wanted.command(state, entry.part)}'"
-        )

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from swarmpy import __version__
+from swarmpy.features.snapshots.plan import moments
 from swarmpy.features.snapshots.plan.owners import Owners
 from swarmpy.features.snapshots.plan.retention import shrinks
 from swarmpy.features.snapshots.plan.schedule import cost_of, settings_of, stacks_by_data
@@ -63,11 +64,13 @@ def conclude(
     results: Results,
     previous: Manifest | None,
     stored: Sequence[ResticSnapshot],
+    latest: ClusterState | None = None,
 ) -> tuple[Manifest, Snapshot]:
     """Return the manifest to write, and `run` as it is after that. `stored` was listed after the last upload.
 
     The manifest repeats each entry of `previous` for which it has no newer one. Retention keeps all that the
-    newest manifest lists, and therefore the last snapshot of every volume.
+    newest manifest lists, and therefore the last snapshot of every volume. `latest` is the present state, if
+    `state` is from the snapshot's start.
     """
     assert state.cluster is not None
     present = by_short_id(stored)
@@ -93,6 +96,7 @@ def conclude(
         scheduled=run.scheduled,
         shrinks=shrinks(now, state, previous, fresh),
     )
+    manifest = replace(manifest, releases=moments.releases_in(latest or state, manifest))
     keys = sorted(entries.keys() | errors.keys() | results.selection.excluded)
     return manifest, replace(
         run,
@@ -154,7 +158,6 @@ def _fresh_entries(
             fingerprint=outcome.fingerprint[:MAX_FINGERPRINT_LENGTH],
             cost=cost_of(settings, run, outcome, last.get(key)) if settings else 0,
             stack=owners.of_volume(volume.name, volume.labels),
-            was_restored=bool(record and record.restored_by),
         )
     return entries, errors
 

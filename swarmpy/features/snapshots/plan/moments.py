@@ -9,14 +9,15 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.model.ids import SHORT_ID_LENGTH
-from swarmpy.model.objects import Release
-from swarmpy.model.snapshots import Manifest, SavedVolume, is_path
-from swarmpy.model.specs import SECOND
+from swarmpy.features.stacks.plan.releases import held
+from swarmpy.model.objects import Release, SnapshotScope
+from swarmpy.model.snapshots import Manifest, SavedRelease, SavedVolume, is_path
 from swarmpy.plan.problem_types import DAY, HOUR
 from swarmpy.plan.releases import history
+from swarmpy.plan.releases.data import MAX_LEAD
 from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.saved import Key, data_of, short_time
+from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_STEP_BACK = DAY + HOUR
@@ -30,15 +31,15 @@ type Entries = Mapping[Key, SavedVolume]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Moment:
-    """The result of `choose`."""
+    """The result of `at`."""
 
     entries: Entries
     manifest: Manifest
     """It has only `entries`."""
     notes: tuple[str, ...]
     """What the user must know of the entries' times."""
-    release: Release | None
-    """None if it has expired."""
+    saved: SavedRelease | None
+    """None if the stack had no release then, or that has expired and the snapshot lacks it."""
     advice: str = ""
     """If it lacks some of the stack's volumes, a sentence with the nearest snapshots that have them."""
 
@@ -48,24 +49,55 @@ class Moment:
         return max((entry.taken_at for entry in self.entries.values()), default=0)
 
     @property
-    def selector(self) -> str:
-        """The value of `--at` that gives this moment again."""
-        if self.manifest.own_volumes == self.manifest.volumes:
-            return self.manifest.id[:SHORT_ID_LENGTH]
-        return short_time(self.manifest.taken_at + SECOND)
+    def id(self) -> str:
+        """The ID of the snapshot that stored all entries, or "" if they are of several."""
+        return snapshot_of(self.entries)
+
+    def with_release(self, state: ClusterState) -> tuple[ClusterState, Release | None]:
+        """Return the release, and a state that has it and its specs even if it has expired."""
+        if self.saved is None:
+            return state, None
+        if known := state.releases.get(self.saved.release.id):
+            return state, known
+        lacking = (one for one in self.saved.specs if one.id not in state.release_specs)
+        return state.with_unstamped(map(Put, (*lacking, self.saved.release))), self.saved.release
 
 
-def choose(state: ClusterState, stack: str, latest: Manifest, earlier: Manifest | None) -> Moment:
-    """Return the stack as of `latest`, which is the last manifest up to the wanted time.
+def snapshot_of(entries: Entries) -> str:
+    """Return the ID of the snapshot that stored all the entries, or "" if there is no such one."""
+    keys = {entry.snapshot_id for entry in entries.values()}
+    return keys.pop() if len(keys) == 1 else ""
 
-    `earlier` is that of `earlier_snapshot(of_stack(state, stack, latest))`, if there is one.
+
+def at(state: ClusterState, stack: str, manifest: Manifest, entries: Entries, newest: Entries) -> Moment:
+    """Return the stack with these entries. `newest` are the last ones up to the wanted time.
+
+    The release of an earlier stack with this name does not count, because that may have been another team's.
     """
-    newest = of_stack(state, stack, latest)
-    entries = together(newest, of_stack(state, stack, earlier) if earlier else {})
-    manifest = latest if entries is newest or earlier is None else earlier
     manifest = replace(manifest, volumes=tuple(entries.values()))
-    release = _release_of(state, stack, manifest)
-    return Moment(entries=entries, manifest=manifest, notes=notes(entries, newest), release=release)
+    saved = next((one for one in manifest.releases if one.release.stack == stack), None)
+    if saved is None or manifest.id != snapshot_of(entries) or manifest.time < _began_at(state, stack):
+        saved = _release_of(state, stack, manifest)
+    return Moment(entries=entries, manifest=manifest, notes=notes(entries, newest), saved=saved)
+
+
+def _began_at(state: ClusterState, stack: str) -> int:
+    times = [one.created_at for one in state.services if history.stack_of(one) == stack]
+    return min([*times, *(one.created_at for one in history.releases_of(state, stack))], default=0)
+
+
+def releases_in(state: ClusterState, manifest: Manifest) -> tuple[SavedRelease, ...]:
+    """Return the releases to store in a new manifest."""
+    found = []
+    stored = manifest.own_volumes
+    if manifest.scope and manifest.scope.stack:
+        found.append(_release_of(state, manifest.scope.stack, replace(manifest, volumes=stored)))
+    else:
+        for stack in sorted({one.stack for one in state.releases}):
+            names = {name for name, _ in data_of(state, history.service_names(state, stack))}
+            own = tuple(one for one in stored if one.name in names)
+            found.append(_release_of(state, stack, replace(manifest, volumes=own)))
+    return tuple(filter(None, found))
 
 
 def of_stack(state: ClusterState, stack: str, manifest: Manifest) -> Entries:
@@ -75,10 +107,11 @@ def of_stack(state: ClusterState, stack: str, manifest: Manifest) -> Entries:
     """
     services = history.service_names(state, stack)
     present = data_of(state, services)
-    releases = history.releases_of(state, stack)
-    times = [one.created_at for one in state.services if one.name in services]
-    began_at = min([*times, *(one.created_at for one in releases)], default=0)
-    for release in releases:
+    began_at = _began_at(state, stack)
+    if manifest.scope and manifest.scope.stack == stack and manifest.own_volumes == manifest.volumes:
+        own = (one for one in manifest.volumes if one.taken_at > began_at - MAX_LEAD or not is_path(one.name))
+        return {(one.name, sources.holder_id(state, one)): one for one in sorted(own, key=_precedence)}
+    for release in history.releases_of(state, stack):
         services.update(history.specs_of(state, release))
     used = [one for one in manifest.volumes if any(user.service in services for user in one.users)]
     last = max(used, key=lambda one: one.taken_at, default=None)
@@ -129,15 +162,11 @@ def notes(chosen: Entries, newest: Entries) -> tuple[str, ...]:
     )
 
 
-def _release_of(state: ClusterState, stack: str, manifest: Manifest) -> Release | None:
-    """Return the last release that began before the manifest's data was read."""
-    if not manifest.volumes:
-        return None
-    newest = max(manifest.volumes, key=lambda one: one.taken_at)
+def release_at(state: ClusterState, stack: str, time: int, scope: SnapshotScope | None) -> Release | None:
+    """Return the release that ran when a snapshot with this scope was taken, if the history still has it."""
     releases = history.releases_of(state, stack)
-    earlier = [one for one in releases if one.created_at <= newest.taken_at]
-    scope = manifest.scope
-    if scope and scope.release and scope.stack == stack and newest.snapshot_id == manifest.id:
+    earlier = [one for one in releases if one.created_at <= time]
+    if scope and scope.release and scope.stack in ("", stack):
         earlier = [one for one in earlier if one.number < scope.release]  # which had changed nothing yet
     if not earlier:
         return None
@@ -145,3 +174,18 @@ def _release_of(state: ClusterState, stack: str, manifest: Manifest) -> Release 
     if following and following.number > earlier[-1].number + 1 and following.changed:
         return None  # one between them has expired; empty ones leave gaps too
     return next((one for one in reversed(earlier) if history.specs_of(state, one)), None)
+
+
+def _release_of(state: ClusterState, stack: str, manifest: Manifest) -> SavedRelease | None:
+    """Return the release that ran on the manifest's newest data, with what it keeps."""
+    if not manifest.volumes:
+        return None
+    newest = max(manifest.volumes, key=lambda one: one.taken_at)
+    scope = manifest.scope if newest.snapshot_id == manifest.id else None
+    if (release := release_at(state, stack, newest.taken_at, scope)) is None:
+        return None
+    if release is history.latest(state, stack):
+        waiting, changes = held.survey(state, release)
+        state, release = state.with_changes(changes), replace(release, held=waiting)
+    specs = tuple(filter(None, map(state.release_specs.get, history.spec_ids(release))))
+    return SavedRelease(release=release, specs=specs)

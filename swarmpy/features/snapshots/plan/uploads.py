@@ -96,12 +96,17 @@ def _belongs_to_checkpoint(state: ClusterState, key: Key, number: int) -> bool:
     return any(key[0] in one.volumes and one.phase not in ("skipped", "discarding") for one in later)
 
 
+def rest_id(snapshot_id: str) -> str:
+    """Return the ID under which `split` goes on with a snapshot's local copies."""
+    return derive_id(snapshot_id, "rest")
+
+
 def split(run: Snapshot) -> list[Snapshot]:
     """Return a snapshot that has a manifest without its local copies, and a further one that has those."""
     if not run.restic_id or not run.local_keys or run.scope is None:
         return [run]
     rest = Snapshot(
-        id=derive_id(run.id, "rest"),
+        id=rest_id(run.id),
         scope=replace(run.scope, volumes=tuple(run.local_keys)),
         state="failed",
         requested_at=run.requested_at,

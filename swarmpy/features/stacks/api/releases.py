@@ -20,17 +20,17 @@ from swarmpy.features.stacks.api.handlers import error_response, steps_response
 from swarmpy.features.stacks.plan import reading
 from swarmpy.features.stacks.plan.deploy import Difference, StackError, Step
 from swarmpy.features.stacks.plan.deploy.diff import differences
-from swarmpy.features.stacks.plan.releases import progress, rollback, route_verdict, variables
+from swarmpy.features.stacks.plan.releases import progress, rollback, route_verdict, undo, variables
 from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.features.stacks.streams import read_logs
 from swarmpy.model.kinds import REGISTRY
-from swarmpy.model.objects import Release, ReleaseSpec
+from swarmpy.model.objects import Release, ReleaseSpec, VolumeRestore
 from swarmpy.model.specs import FileReference, network_view, parse_spec, service_view
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.roles import DEPLOY, LOGS, READ
 from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.diagnostics import earlier_failures, release_outcome
-from swarmpy.plan.releases import data, history, specs
+from swarmpy.plan.releases import history, specs
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -109,6 +109,7 @@ class ReleasesApi:
             "keeps": reading.keeps(whole, stack),
             "override": msgspec.to_builtins(stored.of(state, stack).override),
             "warnings": deployment.warnings if deployment else (),
+            "last_return": _last_return(state, stack),
         }
         return render.json_response(reply | recorded)
 
@@ -196,7 +197,7 @@ class ReleasesApi:
         except StackError as error:
             return error_response(error, applied)
         undone = (item for item in history.releases_of(state, stack) if item.number > target.number)
-        advice = next(filter(None, (data.way_back(state, item) for item in undone)), "")
+        advice = next(filter(None, (undo.advice(state, item) for item in undone)), "")
         fields = {"advice": advice, "variables": returned if dry_run or number else []}
         return steps_response(steps, release=number, target=summary(state, target), **fields)
 
@@ -206,6 +207,23 @@ def latest(state: ClusterState, stack: str) -> Release:
     if (release := history.latest(state, stack)) is not None:
         return release
     raise HttpError(404, f"stack {stack} has no releases: see 'swarmpy stack ls'")
+
+
+def _last_return(state: ClusterState, stack: str) -> render.Json | None:
+    """Render which snapshot the stack last returned to, and which has the data that this replaced."""
+    release = history.last_return(state, stack)
+    if release is None or release.data is None:
+        return None
+
+    def point(key: str | None, restores: tuple[VolumeRestore, ...]) -> render.Json | None:
+        times = [one.taken_at for one in restores]
+        return {"id": key, "taken_at": render.timestamp(max(times))} if key and times else None
+
+    return {
+        "release": release.number,
+        "returned_to": point(release.data.snapshot, release.data.volumes),
+        "replaced": point(release.snapshot, release.data.kept),
+    }
 
 
 def _number(text: str) -> int:
@@ -234,7 +252,8 @@ def summary(state: ClusterState, release: Release) -> render.Json:
         "restores": release.restores or None,
         "changed_variables": [one.label for one in release.earlier_values],
         "volumes": sorted({one.name for one in release.data.volumes}) if release.data else [],
-        "has_replaced_data": release.data is not None and release.data.phase == "done",
+        "has_replaced_data": release.has_replaced_data,
+        "snapshot": release.snapshot or None,
         "created_at": render.timestamp(release.created_at),
         "ended_at": render.timestamp(release.ended_at) if release.ended_at else None,
         "images": {name: spec.image for name, spec in sorted(history.specs_of(state, release).items())},

@@ -1,5 +1,6 @@
 """`swarmpy stack history | diff | rollback`, and waiting for the end of a release."""
 
+import shlex
 import sys
 import time
 from collections.abc import Iterator
@@ -8,7 +9,7 @@ from typing import Any
 from swarmpy.cli.commands.propagation import wait_for_nodes
 from swarmpy.cli.commands.service.waiting.outcome import OutcomeReporter, commands_in, outages_first
 from swarmpy.cli.commands.service.waiting.rollout import MAX_REDRAWN_LINES
-from swarmpy.cli.format.human import escape_control, time_ago, truncate
+from swarmpy.cli.format.human import escape_control, short_id, time_ago, truncate
 from swarmpy.cli.format.output import echo, echo_lines, print_list, warn
 from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter, QuietProgressWriter
 from swarmpy.cli.format.task_logs import format_lines
@@ -35,6 +36,7 @@ _HEADERS = {
     "Reason": "REASON",
     "Images": "IMAGES",
 }
+_RETURN = ("swarmpy", "stack", "rollback", "--data", "--at")
 _COLUMNS = ("Number", "CreatedSince", "Author", "Commit", "State", "FailedRequests", "Description")
 
 
@@ -183,12 +185,16 @@ def _await_rollback(client: Client, name: str, reply: dict[str, Any], parsed: Pa
     with outages_first(client, ids):
         release = wait(client, name, reply["release"], quiet=parsed.get_bool("quiet"))[0]
         if undo and release.get("has_replaced_data"):
+            if key := release.get("snapshot"):
+                undo = shlex.join((*_RETURN, short_id(key), name, *parsed.args[1:]))
             echo(escape_control(f"To return to the present: {undo}"))
         _check(name, release)
     echo(f"Release {reply['release']} succeeded: stack {name} is back at release {reply['target']['number']}")
 
 
 def _describe_data(data: dict[str, Any]) -> Iterator[str]:
+    if data.get("snapshot"):
+        yield f"Chose snapshot {short_id(data['snapshot'])}"
     for volume in data["volumes"]:
         yield (
             f"~ {noun_of(volume['name'])} {volume['name']} on {volume['node']}: its writes since "

@@ -13,6 +13,7 @@ from swarmpy.features.stacks.plan.deploy.bind_placement import (
     is_node_constraint,
 )
 from swarmpy.features.stacks.plan.deploy.model import Difference, Stack
+from swarmpy.features.stacks.plan.deploy.undone_jobs import is_undone
 from swarmpy.model import storage
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels import dependencies
@@ -23,7 +24,6 @@ from swarmpy.plan.admission.service import normalise
 from swarmpy.plan.dependencies.repeated_runs import is_running
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.orchestrator.progress import has_exhausted_restarts
-from swarmpy.plan.releases.data import is_undone
 from swarmpy.state.cluster_state import ClusterState
 
 _CONSTRAINTS = "TaskTemplate.Placement.Constraints"

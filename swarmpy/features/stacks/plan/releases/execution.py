@@ -7,7 +7,7 @@ last one stopped. Most releases fit in the entry that starts them.
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy import StackError
-from swarmpy.features.stacks.plan.releases import rollback, route_verdict, steps, variables
+from swarmpy.features.stacks.plan.releases import rollback, route_verdict, steps, undo, variables
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.stacks.plan.releases.steps import StoredStep
 from swarmpy.features.stacks.plan.settings import stored
@@ -51,8 +51,8 @@ def start(ledger: Ledger, release: Release, admit: AdmitStep, follows: int | Non
         raise FailedPrecondition(
             f"stack {release.stack} has changed meanwhile: see 'swarmpy stack history {release.stack}'"
         )
-    release = ledger.with_earlier_failures(release)
-    apply_steps(ledger, replace(release, number=number + 1, applied_at=ledger.now), admit, at_least=0)
+    release = replace(ledger.with_earlier_failures(release), number=number + 1, applied_at=ledger.now)
+    apply_steps(ledger, undo.with_snapshot(ledger.now, ledger.state, release), admit, at_least=0)
 
 
 def advance(ledger: Ledger, release: Release, admit: AdmitStep) -> None:
@@ -171,15 +171,15 @@ def _fail(ledger: Ledger, release: Release, admit: AdmitStep, verdict: release_o
         planned = steps.from_plan(
             rollback.plan(ledger.now, ledger.state, target, key, admit=admit, user=user, leave=kept)
         )
-        undo = replace(
+        reverting = replace(
             rollback.release_for(ledger.state, target, key, f"release {release.number} failed"),
             author=release.author,
             user_id=release.user_id,
             steps=steps.encode(planned),
         )
-        undo, changes = variables.roll_back(ledger.state, undo, by_hand=False)
+        reverting, changes = variables.roll_back(ledger.state, reverting, by_hand=False)
         attempt.apply(changes)
-        start(attempt, undo, admit)
+        start(attempt, reverting, admit)
     except (ClusterError, StackError) as error:
         ledger.put(replace(failed, reason=f"{failed.reason}; it was not rolled back: {error}"))
     else:

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.releases import held, progress, retention, run_once
+from swarmpy.features.stacks.plan.releases import held, progress, retention, run_once, undo
 from swarmpy.features.stacks.plan.releases.steps import MAX_BYTES
 from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model.ids import derive_id
@@ -13,7 +13,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.plan.diagnostics import earlier_failures, failing_sites, release_outcome
 from swarmpy.plan.lookup.stacks import owned
-from swarmpy.plan.releases import data, history, specs
+from swarmpy.plan.releases import history, specs
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -94,7 +94,7 @@ class Ledger:
     def end(self, release: Release, verdict: release_outcome.Verdict) -> Release:
         """Record how a release ended."""
         reason = verdict.text[:MAX_REASON_LENGTH]
-        if verdict.state == "failed" and (advice := data.way_back(self.state, release)):
+        if verdict.state == "failed" and (advice := undo.advice(self.state, release)):
             reason += f"; {advice}"
         ended = replace(release, state=verdict.state, reason=reason, failed=verdict.failed)
         if verdict.state == "failed":

@@ -3,10 +3,11 @@
 from collections.abc import Iterator
 from urllib.parse import quote
 
+from swarmpy.features.stacks.plan.releases import undo
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
 from swarmpy.plan.problems.services import with_outage
-from swarmpy.plan.releases import data, history
+from swarmpy.plan.releases import history
 
 
 def release_problems(facts: Facts) -> Iterator[Problem]:
@@ -22,15 +23,15 @@ def release_problems(facts: Facts) -> Iterator[Problem]:
         remedy = "push a fix" if is_pushed else "deploy again or roll back"
         if release.restores:
             remedy = "deploy a version that works"
-        way_back = data.way_back(facts.state, release, facts.now)
-        recorded = data.way_back(facts.state, release, release.ended_at)
+        advice = undo.advice(facts.state, release, facts.now)
+        recorded = undo.advice(facts.state, release, release.ended_at)
         fix = f"see 'swarmpy stack history {release.stack}', then {remedy}"
         is_superseded = any(
             item.data or item.source != "rollback" or item.number > release.number + 1 for item in later
         )
         # The code is back, but may fail on what the job has left.
-        has_run = data.jobs_run(facts.state, release) or data.first_failure(facts.state, release) != release
-        is_open = way_back and not is_superseded and has_run
+        has_run = undo.jobs_run(facts.state, release) or undo.first_failure(facts.state, release) != release
+        is_open = advice and not is_superseded and has_run
         problem = Problem(
             kind="release",
             subject=release.id,
@@ -38,7 +39,7 @@ def release_problems(facts: Facts) -> Iterator[Problem]:
             severity="warning",
             label=f"Release {release.number}{origin} failed",
             detail=release.reason.removesuffix(f"; {recorded}"),
-            fix=f"{way_back}; or {remedy}" if way_back else fix,
+            fix=f"{advice}; or {remedy}" if advice else fix,
             link=f"stacks/{quote(release.stack, safe='')}",
             stack=release.stack,
             occurred_at=0 if is_open else release.ended_at,

@@ -2,6 +2,7 @@
 
 from msgspec.structs import replace
 
+from swarmpy.features.stacks.plan.releases import undo
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.stacks.plan.route_check import baseline
 from swarmpy.features.stacks.plan.settings import stored
@@ -91,13 +92,14 @@ def _open(ledger: Ledger, stack: str, names: set[str], caller: Caller | None) ->
     if last is not None and last.steps:
         return None
     if last and history.joined(ledger.now, ledger.state, stack, names, caller):
-        return replace(last, state="running", reason="", failed=(), ended_at=0)
+        reopened = replace(last, state="running", reason="", failed=(), ended_at=0)
+        return undo.with_snapshot(ledger.now, ledger.state, reopened)
     number = ledger.close_latest(stack) + 1
     author = history.author_of(ledger.state, caller)
     key = ledger.new_id(stack, number)
     process = history.process_of(caller)
     release = Release(id=key, stack=stack, number=number, source="api", author=author, process=process)
-    return ledger.with_earlier_failures(release)
+    return undo.with_snapshot(ledger.now, ledger.state, ledger.with_earlier_failures(release))
 
 
 def _is_update(before: ClusterState, after: ClusterState, name: str) -> bool:

@@ -117,7 +117,7 @@ def roll_back(state: ClusterState, release: Release, *, by_hand: bool) -> tuple[
     follow = state.follows.get(release.stack)
     if follow is None or follow.settings is None:
         return release, []
-    target = history.numbered(state, release.stack, release.restores)
+    target = Release(id="", stack=release.stack, number=release.restores)  # only a snapshot may still have it
     after = _rolled_back(state, follow, target, by_hand=by_hand)
     release = replace(release, earlier_values=_differing(_running(follow), _running(after)))
     return release, [Put(after, "variables rolled back")] if after != follow else []

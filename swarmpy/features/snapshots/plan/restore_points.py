@@ -1,14 +1,18 @@
-"""The commands that return data to a snapshot, for clients to show."""
+"""A stack's snapshots as restore points, each with how to return to it."""
 
 from collections.abc import Iterable, Iterator, Mapping, Set
+from dataclasses import dataclass
+from functools import cache, partial
 
+from swarmpy.features.snapshots.plan import moments
 from swarmpy.features.snapshots.plan.exclusion import excluded_names
 from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.features.snapshots.plan.schedule import settings_of
-from swarmpy.model.objects import Release, Snapshot, VolumeSnapshot
+from swarmpy.features.stacks.plan.releases import coverage
+from swarmpy.model.objects import Snapshot, VolumeSnapshot
 from swarmpy.model.snapshots import Part, ResticSnapshot, stored_name
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import coverage, data, history
+from swarmpy.plan.releases import data, history
 from swarmpy.plan.volumes.saved import Key, data_of, last_good, restore_command
 from swarmpy.state.cluster_state import ClusterState
 
@@ -40,7 +44,17 @@ def _lists_volumes(manifest: ResticSnapshot) -> bool:
     return bool(manifest.parts) or "0" in manifest.values("volumes")
 
 
-class StackWays:
+@dataclass(frozen=True, slots=True)
+class Point:
+    """How a stack returns to a snapshot. `release` is the number of the release that ran, if known."""
+
+    commands: list[str]
+    release: int | None = None
+    is_whole: bool = False
+    """Whether the one command returns the whole stack."""
+
+
+class StackPoints:
     """The commands for the snapshots of one stack. `erased` has the short IDs of erased restic snapshots."""
 
     def __init__(
@@ -53,8 +67,9 @@ class StackWays:
         self._services = history.service_names(state, stack)
         self._keys = list(data_of(state, self._services))
         self._names = {stored_name(name): name for name, _ in self._keys}
+        self._coverage = cache(partial(coverage.of_stack, state, stack))
 
-    def of(self, runs: Iterable[Snapshot], manifests: Mapping[str, ResticSnapshot]) -> dict[str, list[str]]:
+    def of(self, runs: Iterable[Snapshot], manifests: Mapping[str, ResticSnapshot]) -> dict[str, Point]:
         """Return by ID the runs that concern the stack's data, each with the commands that return to it.
 
         One without any of that data is left out, unless it has no manifest, so that its state says why.
@@ -63,17 +78,19 @@ class StackWays:
         first = min((service.created_at for service in own), default=0)
         found = {}
         listed = [one for one in runs if not one.verify and not 0 < one.started_at < first]
-        attempts = [one for one in listed if one.precedes_release and one.id in manifests]
         for run in listed:
             manifest = manifests.get(run.id)
             due = self._due(run)
             stored = dict(self._stored(run, manifest, due)) if manifest else {}
-            rollback = self._rollback(run, {self._present(key) for key in stored}, due)
-            if rollback and not self._is_superseded(run, attempts):
-                found[run.id] = [rollback]
+            if run.ended and run.local_keys:
+                stored = {key: self._access.owns(key[0]) for key in run.local_keys if key in self._keys}
+            release = self._release(run, manifest)
+            if release and self._is_whole(run, frozenset(map(self._present, stored))):
+                found[run.id] = Point([data.return_command(self._stack, run.id)], release, is_whole=True)
             elif stored or (due and not (manifest and _lists_volumes(manifest))):
                 allowed = (key for key, is_allowed in stored.items() if is_allowed)
-                found[run.id] = [_command(self._state, key, run.id, self._present(key)[1]) for key in allowed]
+                commands = [_command(self._state, key, run.id, self._present(key)[1]) for key in allowed]
+                found[run.id] = Point(commands, release)
         return found
 
     def _present(self, key: Key) -> Key:
@@ -111,32 +128,17 @@ class StackWays:
             if is_own and run_id.startswith(part.snapshot_id) and part.restic_id not in self._erased:
                 yield part
 
-    def _rollback(self, run: Snapshot, stored: set[Key], due: list[Key]) -> str:
-        """Data from just before a release goes back together with the code that ran on it, if all can."""
-        state = self._state
-        release = self._following(run)
-        if release is None or not stored or not data.may_change_data(state, release):
-            return ""
-        if release.data is not None:
-            is_whole = stored.issuperset(due)
-        else:
-            is_whole = not coverage.why_not_undoable(state, self._stack, stored, release.created_at)
-        is_allowed = all(self._access.may_roll_back(self._stack, name) for name, _ in stored)
-        return data.undo_command(state, release) if is_whole and is_allowed else ""
+    def _release(self, run: Snapshot, manifest: ResticSnapshot | None) -> int | None:
+        """Return the release that the manifest has, or else the one that the history tells."""
+        if manifest and (number := manifest.release_of(self._stack)):
+            return number
+        release = moments.release_at(self._state, self._stack, run.started_at, run.scope)
+        return release.number if release else None
 
-    def _is_superseded(self, run: Snapshot, attempts: list[Snapshot]) -> bool:
-        """Return whether the run's deployment broke off, so that a rollback gets the next one's snapshot."""
-        release = self._following(run)
-        if release is None:
+    def _is_whole(self, run: Snapshot, stored: frozenset[Key]) -> bool:
+        """Return whether the user's return to the run would bring back all of the stack's data."""
+        present = self._coverage(stored)
+        if coverage.obstacle(self._state, present, stored, run.started_at):
             return False
-        later = (one for one in attempts if run.started_at < one.started_at <= release.created_at)
-        return any(self._following(one) is release for one in later)
-
-    def _following(self, run: Snapshot) -> Release | None:
-        """Return the stack's release that the run precedes."""
-        scope = run.scope
-        for release in history.releases_of(self._state, self._stack):
-            reason = "replaced" if release.data else "release"
-            if scope and (scope.reason, scope.stack, scope.release) == (reason, self._stack, release.number):
-                return release
-        return None
+        is_allowed = all(self._access.may_roll_back(self._stack, name) for name, _ in stored)
+        return is_allowed and not all(present[key].stays for key in stored)

@@ -42,7 +42,16 @@ class Data:
 
 def of_stack(state: ClusterState, stack: str, earlier: Set[Key] = frozenset()) -> dict[Key, Data]:
     """Return what the stack mounts, also on network storage, and what an `earlier` release wrote to."""
-    members = history.service_names(state, stack)
+    return _of_members(state, stack, history.service_names(state, stack), earlier)
+
+
+def of_service(state: ClusterState, service: Service) -> dict[Key, Data]:
+    """Return what one service writes to."""
+    found = _of_members(state, history.stack_of(service), {service.name}, frozenset())
+    return {key: item for key, item in found.items() if item.is_written and not item.stays}
+
+
+def _of_members(state: ClusterState, stack: str, members: set[str], earlier: Set[Key]) -> dict[Key, Data]:
     services = list(filter(None, map(state.service_named, sorted(members))))
     mounted = uses.of_services(state, services)
     mounts = (mount for one in services for mount in one.view.task_template.container.mounts)

@@ -1,0 +1,39 @@
+"""Which release's snapshot `--to N`, a plain `--data` and `service restore` stand for."""
+
+from itertools import pairwise
+
+from swarmpy.features.stacks.plan.releases import undo
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.objects import Release
+from swarmpy.plan.releases import data, history
+from swarmpy.state.cluster_state import ClusterState
+
+
+class InDoubtError(FailedPrecondition):
+    """No snapshot, or more than one, may be meant. The API adds a list of the stack's snapshots."""
+
+
+def after(state: ClusterState, target: Release) -> Release:
+    """Return the next release that may have changed the data of `target`. Raises InDoubtError."""
+    later = (one for one in history.releases_of(state, target.stack) if one.number >= target.number)
+    for last, item in pairwise(later):
+        if item.number > last.number + 1 and item.changed:  # empty ones leave gaps too
+            raise InDoubtError(f"release {last.number + 1} has expired")
+        if data.may_change_data(state, item):
+            return item
+    raise InDoubtError(f"no release after {target.number} has changed an image or run a job")
+
+
+def last_change(now: int, state: ClusterState, stack: str) -> Release:
+    """Return the last release with new code, or the first that failed in its series. Raises InDoubtError."""
+    changes = [one for one in history.releases_of(state, stack) if one.source != "rollback" and one.changed]
+    last = next((item for item in reversed(changes) if data.has_run(state, item)), None)
+    if last is None:
+        raise InDoubtError(f"no release of stack {stack} has changed an image or run a job")
+    later = [item for item in changes if item.number > last.number and not item.data]
+    if later and any(item.state == "succeeded" for item in (last, *later)):
+        raise InDoubtError(f"release {later[-1].number} ran no job and no new image, so it needs no --data")
+    first = undo.first_failure(state, last)
+    if now - first.created_at > undo.MAX_DEFAULT_AGE:
+        raise InDoubtError(f"release {first.number} is over a day old")
+    return first
