@@ -5,10 +5,14 @@ import json
 import sys
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.api.resources.events import diff_events
 from swarmpy.model.commands import DecideCanary
 from swarmpy.model.labels.canary import LABEL
+from swarmpy.model.objects import UpdateStatus
+from swarmpy.state.changes import Put
+from tests.api.clients import docker
 from tests.cli.in_thread import run_in_thread
 from tests.features.stacks.api_harness import finish
 
@@ -130,3 +134,45 @@ async def test_docker_clients_see_the_candidate_and_no_finished_update(shop, tmp
     [event] = (item for item in diff_events(states[1], shop.control.current) if item["Action"] == "canary")
     assert event["Actor"]["Attributes"]["decision"] == "abort"
     assert "(canary aborted)" in (await Command(shop, "service", "ls").run())[1]
+
+
+@pytest.mark.docker_cli
+@pytest.mark.parametrize("how", ["update", "deploy"])
+async def test_the_docker_cli_fails_when_its_canary_is_aborted(shop, tmp_path, how):
+    words = ("service", "update", "--no-resolve-image", "--image", "app:2", "shop_web")
+    if how == "deploy":
+        path = tmp_path / "stack.yaml"
+        path.write_text(
+            f"services:\n  web:\n    image: app:2\n    deploy: {{replicas: 2, labels: {{{LABEL}: '10%:1h'}}}}\n"
+        )
+        words = ("stack", "deploy", "--detach=false", "--resolve-image", "never", "-c", str(path), "shop")
+    await docker(shop, "service", "update", "-d", "--label-add", f"{LABEL}=10%:1h", "shop_web")
+    waiting = asyncio.create_task(docker(shop, *words, code=1))
+    while not (web(shop).active_canary or waiting.done()):
+        await asyncio.sleep(0.05)
+    await finish(shop, steps=2)
+    await decide(shop, "abort")
+    assert "service update paused: canary aborted: the figures" in await waiting
+    _, shown = await shop.call("GET", "/services/shop_web")
+    assert shown["UpdateStatus"]["State"] == "rollback_completed"
+    await docker(shop, "service", "update", "--update-monitor", "1ms", "--replicas", "3", "shop_web")
+
+
+@pytest.mark.docker_cli
+async def test_the_docker_cli_succeeds_when_it_rolls_a_canary_back(shop, tmp_path):
+    await docker(shop, "service", "update", "-d", "--update-monitor", "1ms", "shop_web")
+    await deploy(shop, tmp_path, 2, "50%", "-d").run()
+    await finish(shop, steps=2)
+    await docker(shop, "service", "rollback", "shop_web")
+    assert web(shop).canary.state == "aborted"
+
+
+@pytest.mark.docker_cli
+@pytest.mark.parametrize(("action", "state"), [("", "paused"), ("rollback", "rollback_completed")])
+async def test_the_docker_cli_sees_a_rollback_only_if_it_was_asked_for(shop, action, state):
+    await docker(shop, "service", "update", "-d", "--update-failure-action", action, "shop_web")
+    undone = UpdateStatus(state="rollback_completed", started_at=1, completed_at=2, message="rolled back")
+    shop.control.evolve([Put(replace(web(shop), update=undone, previous_spec=""))])
+    assert (
+        await docker(shop, "service", "inspect", "-f", "{{.UpdateStatus.State}}", "shop_web") == f"{state}\n"
+    )

@@ -16,8 +16,11 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, normalize_keys, service_view
 from swarmpy.plan.access.roles import DEPLOY, READ
+from swarmpy.plan.canary import notes as canary_notes
+from swarmpy.plan.canary.status import ROLLED_BACK
 from swarmpy.plan.network.host_conflicts import takeover_error
-from swarmpy.plan.orchestrator.update_failures import failure_action
+from swarmpy.plan.orchestrator.update import ROLLBACK_COMPLETED
+from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED, failure_action
 from swarmpy.plan.releases import history
 from swarmpy.ports.audit import current_caller
 from swarmpy.streams import external_volumes, kept_data
@@ -25,6 +28,7 @@ lazy from swarmpy.plan.access.admission import admit_step
 lazy from swarmpy.plan.admission import release_data
 
 _FILTERS = ("name", "id", "label", "mode", "runtime")
+_DOCKER_CLI = "Docker-Client/"
 _SpecCommand = CreateService | UpdateService
 
 
@@ -36,6 +40,21 @@ def _matches(selector: filters.Filters, item: Service) -> bool:
         and selector.match_exact("mode", item.view.mode.api_name)
         and selector.match_exact("runtime", "container")
     )
+
+
+def _hidden_failure(item: Service) -> str:
+    """Return the message of a failed update that swarmpy has undone where Swarm would not have, or "".
+
+    Docker's CLI exits with 0 after a rollback. Only a paused update is an error to it.
+    """
+    canary = item.canary
+    if canary is not None and canary.state == "aborted":
+        return "" if canary.reason == ROLLED_BACK else canary_notes.summary(item, canary)
+    latest = item.requested
+    if latest.update is None or latest.update.state not in (ROLLBACK_STARTED, ROLLBACK_COMPLETED):
+        return ""
+    is_automatic = not latest.previous_spec
+    return latest.update.message if is_automatic and not latest.view.sets_failure_action else ""
 
 
 class ServicesApi:
@@ -72,7 +91,11 @@ class ServicesApi:
         state = await self._context.control().read_state()
         found = lookup.service(state, request.match_info["id"])
         action = failure_action(state, found.requested) if defaults else ""
-        return render.json_response(render.service(found, defaults=defaults, failure_action=action))
+        shown = render.service(found, defaults=defaults, failure_action=action)
+        is_docker = request.headers.get("User-Agent", "").startswith(_DOCKER_CLI)
+        if is_docker and (message := _hidden_failure(found)):
+            shown["UpdateStatus"] = shown.get("UpdateStatus", {}) | {"State": "paused", "Message": message}
+        return render.json_response(shown)
 
     async def create(self, request: web.Request) -> web.Response:
         """POST /services/create."""
