@@ -38,6 +38,7 @@ class SavedTask(msgspec.Struct, frozen=True):
     """Why the agent is stopping a container that should run. If set, exit code 0 is still a failure."""
     hooks_passed: int = 0
     hook_error: str = ""
+    hook_execs: dict[str, str] = {}
 
 
 class SavedState(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,6 +95,7 @@ def build_saved_state(tasks: Mapping[str, LocalTask], managers: tuple[ManagerPee
             local.stop_reason,
             local.hooks_passed,
             local.hook_error,
+            local.hook_execs,
         )
         for _, local in sorted(tasks.items())
         if not local.unassigned

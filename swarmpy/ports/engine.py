@@ -176,10 +176,17 @@ class Engine(Protocol):
         It is not run while another runs, nor if the Engine's own is due within about `duration` seconds.
         """
 
-    async def run_hook(self, container_id: str, hook: Hook) -> tuple[int, str]:
-        """Run a command in a container, and return its exit code and the end of its output.
+    async def create_hook(self, container_id: str, hook: Hook) -> str:
+        """Prepare a command in a container, and return the ID of its exec instance.
 
         Raises EngineError(conflict=True) if the container is paused or does not run.
+        """
+
+    async def run_hook(self, exec_id: str) -> tuple[int, str]:
+        """Start the command unless it was started before, and return its exit code once it has ended.
+
+        Only the call that starts it also gets the end of its output. Raises EngineError, with `conflict` as
+        for `create_hook`, and with `missing` some minutes after the end or after a restart of the Engine.
         """
 
     async def has_image(self, image: str) -> bool:

@@ -394,12 +394,26 @@ def test_an_early_check_overlaps_no_other(house: EngineHarness) -> None:
 def test_a_hook_runs_only_while_its_container_does(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, "probed")
-        assert await engine.run_hook(key, Hook(command=("true",))) == (0, "")
-        assert await engine.run_hook(key, Hook(command=("false",))) == (1, "")
+        for command, code in (("true", 0), ("false", 1)):
+            exec_id = await engine.create_hook(key, Hook(command=(command,)))
+            assert await engine.run_hook(exec_id) == await engine.run_hook(exec_id) == (code, "")
         await engine.stop(key, 0)
         with pytest.raises(EngineError) as raised:
-            await engine.run_hook(key, Hook(command=("true",)))
+            await engine.create_hook(key, Hook(command=("true",)))
         assert raised.value.conflict
+
+    house.run(scenario)
+
+
+def test_a_hook_outlasts_its_caller_and_is_followed_by_the_next(house: EngineHarness) -> None:
+    async def scenario(engine: Engine) -> None:
+        exec_id = await engine.create_hook(await launch(engine, house), Hook(command=("sleep", "3")))
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(engine.run_hook(exec_id), 1)
+        assert await engine.run_hook(exec_id) == (0, "")
+        with pytest.raises(EngineError) as raised:
+            await engine.run_hook("0" * 64)
+        assert raised.value.missing
 
     house.run(scenario)
 

@@ -149,9 +149,13 @@ class DockerEngine:
         """See `Engine.check_health`."""
         return await self._checked(healthchecks.run_early(self.client, container_id, duration))
 
-    async def run_hook(self, container_id: str, hook: Hook) -> tuple[int, str]:
+    async def create_hook(self, container_id: str, hook: Hook) -> str:
+        """See `Engine.create_hook`."""
+        return await self._checked(lifecycle_hooks.create(self.client, container_id, hook))
+
+    async def run_hook(self, exec_id: str) -> tuple[int, str]:
         """See `Engine.run_hook`."""
-        return await self._checked(lifecycle_hooks.run(self.client, container_id, hook))
+        return await self._checked(lifecycle_hooks.run(self.client, exec_id))
 
     async def has_image(self, image: str) -> bool:
         """Return whether the image is present locally."""

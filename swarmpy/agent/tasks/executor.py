@@ -14,7 +14,6 @@ from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.agent.tasks.hostnames import StoredHostnames
 from swarmpy.agent.tasks.image_supply import ImageSupply
-from swarmpy.agent.tasks.lifecycle_hooks import run_pre_stop
 from swarmpy.model.streams.volumes import LocalVolume, MarkParams
 from swarmpy.plan.agent.tasks import publishing
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, ContainerError
@@ -122,8 +121,6 @@ class TaskExecutor:
                 if await self._needs_start(action):
                     await self._start(action)
             case Stop():
-                if action.hooks:
-                    await run_pre_stop(self._engine, action)
                 await self._engine.stop(action.container_id, action.grace)
             case Remove():
                 await self._remove(action)

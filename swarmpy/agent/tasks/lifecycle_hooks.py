@@ -2,11 +2,13 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from swarmpy.model.labels.lifecycle_hooks import Hook
-from swarmpy.plan.agent.tasks.model import RunHook, Stop
+from swarmpy.plan.agent.tasks.model import LocalTask, RunHook, Stop
 from swarmpy.ports import Engine, EngineError, EngineUnavailableError
 
 logger = logging.getLogger(__name__)
@@ -16,36 +18,65 @@ MAX_OUTPUT = 200
 """Maximum characters of a failed hook's output in a message."""
 
 
-async def _run(engine: Engine, container_id: str, hook: Hook) -> str:
-    """Return how the hook failed, or "". Waits while the container is paused, as for a snapshot.
+class HookRunner:
+    """Runs each hook of a task once in its container, however often the daemon restarts.
 
-    Raises EngineError if the Engine or the container has stopped.
+    A hook's exec instance is in the task journal before it starts, so a later attempt follows that one.
+    `save` writes the changed `tasks` to the journal.
     """
-    while True:
-        try:
-            code, output = await engine.run_hook(container_id, hook)
-            break
-        except EngineError as error:
-            if error.missing or isinstance(error, EngineUnavailableError):
+
+    def __init__(
+        self, engine: Engine, tasks: dict[str, LocalTask], save: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._engine = engine
+        self._tasks = tasks
+        self._save = save
+
+    async def run(self, task_id: str, container_id: str, name: str, hook: Hook) -> str:
+        """Return how the hook failed, or "". Waits while the container is paused, as for a snapshot.
+
+        `name` tells it from the task's other hooks. Raises EngineError if the Engine or the container has
+        stopped.
+        """
+        while True:
+            try:
+                exec_id = await self._exec_id(task_id, container_id, name, hook)
+                code, output = await self._engine.run_hook(exec_id)
+                break
+            except EngineUnavailableError:
                 raise
-            if not error.conflict:
-                return f"could not run: {error}"
-            if (await engine.inspect(container_id)).state != "paused":
-                raise
-        await asyncio.sleep(RETRY_INTERVAL)
-    if code == 0:
-        return ""
-    line = " ".join("".join(char if char.isprintable() else " " for char in output).split())
-    return f"exited with {code}: {line[-MAX_OUTPUT:]}".removesuffix(": ")
+            except EngineError as error:
+                if not (error.missing or error.conflict):
+                    return f"could not run: {error}"
+                state = (await self._engine.inspect(container_id)).state
+                if error.missing and state == "running":
+                    return "was started, but the Engine no longer has its exit code"
+                if state != "paused":
+                    raise
+            await asyncio.sleep(RETRY_INTERVAL)
+        if code == 0:
+            return ""
+        line = " ".join("".join(char if char.isprintable() else " " for char in output).split())
+        return f"exited with {code}: {line[-MAX_OUTPUT:]}".removesuffix(": ")
+
+    async def _exec_id(self, task_id: str, container_id: str, name: str, hook: Hook) -> str:
+        key = f"{container_id} {name}"
+        if (local := self._tasks.get(task_id)) and key in local.hook_execs:
+            return local.hook_execs[key]
+        exec_id = await self._engine.create_hook(container_id, hook)
+        if local := self._tasks.get(task_id):
+            self._tasks[task_id] = replace(local, hook_execs=local.hook_execs | {key: exec_id})
+            await self._save()
+        return exec_id
 
 
-async def run_pre_stop(engine: Engine, action: Stop) -> None:
+async def run_pre_stop(runner: HookRunner, action: Stop) -> None:
     """Run the hooks in order, until one fails. That is only logged, because the container must stop."""
     failure = ""
     try:
         async with asyncio.timeout(action.hook_timeout):
             for number, hook in enumerate(action.hooks, 1):
-                if outcome := await _run(engine, action.container_id, hook):
+                if outcome := await runner.run(action.key, action.container_id, f"pre_stop {number}", hook):
                     failure = f"hook {number} {outcome}"
                     break
     except TimeoutError:
@@ -65,9 +96,14 @@ class PostStartHooks:
     """
 
     def __init__(
-        self, engine: Engine, on_end: Callable[[RunHook, str], None], refresh: Callable[[], None]
+        self,
+        engine: Engine,
+        runner: HookRunner,
+        on_end: Callable[[RunHook, str], None],
+        refresh: Callable[[], None],
     ) -> None:
         self._engine = engine
+        self._runner = runner
         self._on_end = on_end
         self._refresh = refresh
         self._running: dict[str, asyncio.Task[None]] = {}
@@ -85,7 +121,8 @@ class PostStartHooks:
     async def _execute(self, action: RunHook) -> None:
         try:
             with suppress(EngineError):  # the next plan tries again if the container still runs
-                outcome = await _run(self._engine, action.container_id, action.hook)
+                name = f"post_start {action.number}"
+                outcome = await self._runner.run(action.key, action.container_id, name, action.hook)
                 if outcome:  # the hook may have been killed by the container's own exit, which then counts
                     await asyncio.sleep(RETRY_INTERVAL)
                 if not outcome or (await self._engine.inspect(action.container_id)).pid:

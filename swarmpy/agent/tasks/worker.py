@@ -35,7 +35,7 @@ from swarmpy.agent.tasks.exit_tracker import ExitTracker
 from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.agent.tasks.image_supply import ImageSupply
 from swarmpy.agent.tasks.image_volumes import ImageVolumeMonitor
-from swarmpy.agent.tasks.lifecycle_hooks import PostStartHooks
+from swarmpy.agent.tasks.lifecycle_hooks import HookRunner, PostStartHooks, run_pre_stop
 from swarmpy.agent.tasks.listeners import ListenerMonitor
 from swarmpy.agent.tasks.readiness import ReadinessMonitor
 from swarmpy.agent.tasks.settled import SettledTasks
@@ -203,6 +203,7 @@ class Worker:
         self.polled = asyncio.Event()
         """Set, and then replaced, after each container listing."""
         self._hooks = hooks
+        self._hook_runner = HookRunner(engine, self.tasks, self._save_change)
         self._completion = CompletionMonitor(sockets, clock, self.container_of, trigger.wake)
         self._executor = self._make_executor(sockets, volumes)
         self._make_monitors(sockets, volumes)
@@ -216,7 +217,7 @@ class Worker:
         self._listeners = ListenerMonitor(sockets, trigger.wake)
         self._checks = EarlyChecks(engine, sockets, trigger.wake)
         self.activity = ActivityMonitor(sockets, self.container_of)
-        self._post_start = PostStartHooks(engine, self._hook_ended, trigger.refresh)
+        self._post_start = PostStartHooks(engine, self._hook_runner, self._hook_ended, trigger.refresh)
         self._image_volumes = ImageVolumeMonitor(volumes, self.tasks, trigger.wake)
 
     @property
@@ -589,6 +590,8 @@ class Worker:
                 return
             if isinstance(action, Start) and action.reuse:
                 await self._save()  # or the next daemon could not tell this run's exit from the last one's
+            if isinstance(action, Stop) and action.hooks:
+                await run_pre_stop(self._hook_runner, action)
             self._record_result(action, await self._executor.execute(action))
             needs_poll = not isinstance(action, Pull | Create)
         except (EngineUnavailableError, AlreadyCreatedError) as error:
@@ -684,6 +687,10 @@ class Worker:
             self.tasks[key] = replace(local, **changes)
 
     # ------------------------------------------------------------ journal
+
+    async def _save_change(self) -> None:
+        self._unsaved = True
+        await self._save()
 
     async def _save(self) -> None:
         async with self._saving:

@@ -8,6 +8,7 @@ import asyncio
 import math
 import random
 from collections.abc import Callable, Coroutine, Mapping
+from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, Protocol
 
@@ -40,6 +41,17 @@ class ContainerNetworking(Protocol):
         """Drop all state, as on power loss."""
 
 
+@dataclass(slots=True)
+class Exec:
+    """An exec instance, which only the incarnation of the daemon that created it knows."""
+
+    container_id: str
+    command: tuple[str, ...]
+    incarnation: int
+    ends_at: float | None = None
+    """None until it is started."""
+
+
 class Dockerd(Hangable):
     """One machine's Engine. It and its containers outlive the agent's process."""
 
@@ -62,6 +74,7 @@ class Dockerd(Hangable):
         self.images: set[str] = set()
         self.behaviours: dict[str, Behaviour] = {}
         self.containers: dict[str, Container] = {}
+        self.execs: dict[str, Exec] = {}
         self.on_volume_removed: Callable[[str], object] = lambda _: None
         """Called for each volume that is removed with its container."""
         self.networks: dict[str, str] = {}

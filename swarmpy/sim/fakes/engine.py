@@ -10,7 +10,7 @@ from swarmpy.model.labels.lifecycle_hooks import Hook
 from swarmpy.model.streams.usage import Counters
 from swarmpy.ports import ContainerPorts, EngineError, EngineEvent, LogFrame, LogQuery, ObservedContainer
 from swarmpy.sim.fakes.containers import Container
-from swarmpy.sim.fakes.dockerd import Dockerd
+from swarmpy.sim.fakes.dockerd import Dockerd, Exec
 from swarmpy.sim.runtime.loop import Process
 
 GPUS_PER_MACHINE = 100
@@ -108,15 +108,37 @@ class SimEngine:
 
         return await self.daemon.request(run)
 
-    async def run_hook(self, container_id: str, hook: Hook) -> tuple[int, str]:
-        """Run a command, which takes no time. Only `false` fails."""
+    async def create_hook(self, container_id: str, hook: Hook) -> str:
+        """Prepare a command. Only `false` fails, and only `sleep SECONDS` takes time."""
 
-        def run() -> tuple[int, str]:
-            if self.daemon.find(container_id).state != "running":
-                raise EngineError(f"Container {container_id} is not running", conflict=True)
-            return int(hook.command == ("false",)), ""
+        def create() -> str:
+            self._check_running(container_id)
+            key = f"exec{len(self.daemon.execs)}"
+            self.daemon.execs[key] = Exec(container_id, hook.command, self.daemon.incarnation)
+            return key
 
-        return await self.daemon.request(run)
+        return await self.daemon.request(create)
+
+    async def run_hook(self, exec_id: str) -> tuple[int, str]:
+        """Start the command unless it was started before, and wait for its end."""
+
+        def start() -> tuple[int, float]:
+            found = self.daemon.execs.get(exec_id)
+            if found is None or found.incarnation != self.daemon.incarnation:
+                raise EngineError(f"No such exec instance: {exec_id}", missing=True)
+            if found.ends_at is None:
+                self._check_running(found.container_id)
+                seconds = float(found.command[1]) if found.command[0] == "sleep" else 0.0
+                found.ends_at = self.daemon.loop.now + seconds
+            return int(found.command == ("false",)), found.ends_at - self.daemon.loop.now
+
+        code, remaining = await self.daemon.request(start)
+        await asyncio.sleep(remaining)
+        return code, ""
+
+    def _check_running(self, container_id: str) -> None:
+        if self.daemon.find(container_id).state != "running":
+            raise EngineError(f"Container {container_id} is not running", conflict=True)
 
     async def has_image(self, image: str) -> bool:
         """Whether the image is present locally."""

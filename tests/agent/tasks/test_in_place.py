@@ -17,7 +17,7 @@ from swarmpy.model.objects import DeviceAccess, Resource
 from swarmpy.plan.lookup.predecessors import RESTART_STEP
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.disk import SimDisk
-from tests.agent.rig import AgentRig, SpyEngine, make_task
+from tests.agent.rig import AgentRig, make_task
 
 
 def task(key: str, *predecessors: str, desired: TaskState = TaskState.RUNNING, **spec: Any) -> m.AssignedTask:
@@ -200,27 +200,23 @@ def test_running_predecessor_is_awaited_only_if_it_is_stopping(desired: TaskStat
     rig.run(scenario)
 
 
-def test_hooks_run_once_in_a_container(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hooks_run_once_in_a_container() -> None:
     rig = AgentRig()
     labels = {POST_START: json.dumps([{"command": ["true"]}])}
-    ran = []
 
-    async def run_hook(_engine: SpyEngine, container_id: str, _hook: object) -> tuple[int, str]:
-        ran.append(container_id)
-        return 0, ""
-
-    monkeypatch.setattr(SpyEngine, "run_hook", run_hook)
+    def ran() -> list[str]:
+        return [one.container_id for one in rig.dockerd.execs.values()]
 
     async def scenario() -> None:
         first = await crash(rig, task("t1", Labels=labels))
         await crash(rig, task("t2", "t1", Labels=labels))
         rig.dockerd.delete(first.id)
         second = await crash(rig, task("t3", "t2", Labels=labels))
-        assert ran == [first.id, second.id]
+        assert ran() == [first.id, second.id]
         by_deployment = task("t4", "t3", Labels=labels)
         template = json.loads(by_deployment.template) | {"ForceUpdate": RESTART_STEP}
         assert await run(rig, replace(by_deployment, template=json.dumps(template))) is second
-        assert ran == [first.id, second.id, second.id]
+        assert ran() == [first.id, second.id, second.id]
 
     rig.run(scenario)
 

@@ -71,6 +71,8 @@ class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
     hooks_passed: int = 0
     hook_error: str = ""
     """How the `post_start` hook after those that passed has failed."""
+    hook_execs: dict[str, str] = {}
+    """The IDs of the exec instances of the hooks that may have started, by container and hook."""
 
     @property
     def id(self) -> str:
