@@ -252,7 +252,6 @@ class SystemDependencies:
                 lambda: make_checkpoint_ports(
                     self.engine.client, self.snapshots.live_volumes(), self.volumes.replacers
                 ),
-                self.snapshots.restic,
             ),
             Memory(KernelMemory()),
             Notifications(AppriseMessenger(), self.disk),

@@ -157,7 +157,7 @@ class UpdateService(Command, frozen=True, kw_only=True, tag="update-service"):
     skip_canary: bool = False
     """Set for the steps of a stack's rollback, and for a new revision of a secret."""
     checkpoint: str = ""
-    """The ID of a checkpoint whose data is put back with this update."""
+    """Set by `service restore` on a manager of the previous release, which is refused."""
     keeps_run: bool = False
     """Set by a deployment that changes only a job's labels or credentials, so that it does not run again."""
 

@@ -57,7 +57,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None, da
         DataRollback(lambda: restic()),  # noqa: PLW0108
         Clones(lambda: restic()),  # noqa: PLW0108
         Replication(None),
-        Checkpoints(ports=None, restic=None),
+        Checkpoints(ports=None),
         Memory(host=None),
         Notifications(AppriseMessenger(), disk=None),
         Git(lambda: GitPorts(SimGit(), SimGit()), images=None),

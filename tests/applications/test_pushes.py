@@ -84,7 +84,7 @@ def test_no_push_loses_a_write(
         deployment.assert_serves()
         deployment.assert_nothing_lost()
     if application is catalog.ISSO and "crash" in names:
-        site.notified(f"{STACK}_data-failed-")
+        site.notified("what it replaced is in snapshot")
     if application.page:
         requests = {one.request for step in deployment.steps for one in step.exchanges}
         assert len({one for one in requests if one.endswith(".js")}) >= len(set(deployment.good_releases))

@@ -47,7 +47,7 @@ def test_the_restored_data_survives_the_loss_of_its_node(tmp_path):
         deploy(cluster, "redis:8", "rm /data/note; touch /data/v3; exit 1")
         wait_for("the update to fail", lambda: update()["State"] != "updating", 300)
         assert "its data was put back too" in update()["Message"], first.run("swarmpy explain shop_web")
-        assert primary.run("ls /var/lib/docker/volumes/shop_data-failed-*/_data").split() == ["v3"]
+        assert "what it replaced is in snapshot" in first.run("swarmpy explain shop_web")
         survivor = next(node for node in cluster.nodes if node is not primary)
 
         def serves() -> bool:

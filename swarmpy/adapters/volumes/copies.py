@@ -16,12 +16,33 @@ from pathlib import Path
 import msgspec
 
 from swarmpy.model import decoding
+from swarmpy.model.snapshots import DATA_DIRECTORY
 from swarmpy.model.streams.snapshots import CopyRecord
 
 logger = logging.getLogger(__name__)
 
 DIRECTORY = "swarmpy-copy"
 """In the Engine's directory for a volume, beside `_data`."""
+OLD_CHECKPOINT = "swarmpy-checkpoint"
+"""There too, the files of a checkpoint that had a separate copy; see docs/design/migrations.md."""
+
+
+def path_in(home: Path, aside: int = 0) -> Path:
+    """Return the directory of a volume's copy, or of the one that was set aside under a number."""
+    return home / (f"{DIRECTORY}-{aside}" if aside else DIRECTORY)
+
+
+def asides(home: Path) -> list[int]:
+    """Return the numbers of a volume's copies that were set aside. Blocks, and raises OSError."""
+    old = home / OLD_CHECKPOINT
+    if record := read_record(old):
+        copy = path_in(home, record.number)
+        copy.mkdir(mode=0o700, exist_ok=True)
+        with suppress(FileNotFoundError):  # an earlier call got that far
+            old.rename(copy / DATA_DIRECTORY)
+        record_path(old).rename(record_path(copy))
+    numbers = (path.name.rpartition("-")[2] for path in home.glob(f"{DIRECTORY}-*"))
+    return sorted(int(text) for text in numbers if text.isdecimal())
 
 
 def record_path(copy: Path) -> Path:
@@ -52,7 +73,7 @@ def give_way(volumes: Path, has_room: Callable[[], bool], *, held: bool = False)
 
     With `held`, those that are a way back go too, unless a restore has begun.
     """
-    for copy in volumes.glob(f"*/{DIRECTORY}"):
+    for copy in volumes.glob(f"*/{DIRECTORY}*/"):
         if has_room():
             return
         # It may be in use, or have been removed with its volume.

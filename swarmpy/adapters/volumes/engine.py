@@ -418,7 +418,7 @@ class EngineVolumes:
         """Remove the staging volumes that no import in progress uses, and what probes of images left."""
         await self._image_files.remove_abandoned()
         for item in await self._list(label=[STAGING_LABEL]):
-            copy = Path(item["Mountpoint"]).with_name(copies.DIRECTORY)  # that of a bind mount
-            if item["Name"] not in self._staging and not copies.record_path(copy).exists():
+            records = Path(item["Mountpoint"]).parent.glob(f"{copies.DIRECTORY}*.json")  # of a bind mount
+            if item["Name"] not in self._staging and not any(records):
                 await self.remove(item["Name"])
                 logger.info("abandoned staging volume removed: volume=%s", item["Name"])

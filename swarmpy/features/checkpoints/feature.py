@@ -1,18 +1,13 @@
 """Connects checkpoints to a node."""
 
-from collections.abc import Callable, Sequence
-from functools import partial
+from collections.abc import Callable
 
 from swarmpy.node.feature import Feature
 lazy from swarmpy.agent.parts import AgentContext, AgentPart
-lazy from swarmpy.api.context import ApiContext
-lazy from swarmpy.api.router import Handlers
 lazy from swarmpy.features.checkpoints.agent.part import CheckpointPart
-lazy from swarmpy.features.checkpoints.api import CheckpointsApi
 lazy from swarmpy.features.checkpoints.leader import Driver
 lazy from swarmpy.features.checkpoints.plan import admission, problems
 lazy from swarmpy.features.checkpoints.port import CheckpointPorts
-lazy from swarmpy.features.snapshots.port.restic import Restic
 lazy from swarmpy.manager.leader_loop import LeaderContext, LeaderLoop
 lazy from swarmpy.manager.parts import ManagerContext, ManagerPart
 lazy from swarmpy.plan.rules import Rules
@@ -21,8 +16,7 @@ lazy from swarmpy.plan.rules import Rules
 class Checkpoints(Feature):
     """Copies a service's volumes before a new image runs on them, and puts them back if it fails."""
 
-    def __init__(self, ports: Callable[[], CheckpointPorts], restic: Callable[[], Restic]) -> None:
-        self._restic = restic
+    def __init__(self, ports: Callable[[], CheckpointPorts]) -> None:
         self._ports = ports
 
     @staticmethod
@@ -37,18 +31,14 @@ class Checkpoints(Feature):
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the leader's loop."""
-        return ManagerPart(LeaderLoop("checkpoints", partial(_drive, restic=self._restic)))
+        return ManagerPart(LeaderLoop("checkpoints", _drive))
 
     def agent_part(self, agent: AgentContext) -> AgentPart:
         """Return the part that makes this node's copies."""
         return CheckpointPart(agent, self._ports)
 
-    def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
-        """Return the handler of `service restore`."""
-        return [CheckpointsApi(api)]
 
-
-async def _drive(leader: LeaderContext, restic: Callable[[], Restic]) -> None:
+async def _drive(leader: LeaderContext) -> None:
     with leader.watch(lambda _, new: bool(new.checkpoints.rows)) as watch:
         await watch.wait_until(lambda state: state.checkpoints.rows)
-    await Driver(leader, restic).run()
+    await Driver(leader).run()

@@ -5,25 +5,20 @@ It keeps nothing that a new leader would need. That one asks for the same step a
 
 import asyncio
 import logging
-from collections.abc import Callable
 from contextlib import suppress
 
 import msgspec
 
 from swarmpy.features.checkpoints.plan import lifecycle, steps, storing
-from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceCheckpoint
-from swarmpy.model.errors import ClusterError, Unavailable
-from swarmpy.model.objects import Checkpoint, Node, VolumeRestore
-from swarmpy.model.streams.checkpoints import STEP, Outcome, Step
-from swarmpy.model.streams.volumes import ImportParams
-from swarmpy.plan.releases import local_copies
+from swarmpy.model.errors import ClusterError
+from swarmpy.model.objects import Checkpoint, Node
+from swarmpy.model.streams.checkpoints import STEP, Step
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import open_call
 from swarmpy.streams.task_group import TaskGroup
-from swarmpy.streams.volume_copy import expect
-lazy from swarmpy.features.snapshots.leader.restore_source import staged
 
 logger = logging.getLogger(__name__)
 
@@ -38,8 +33,7 @@ UPLOAD_WAIT = 20.0
 class Driver:
     """Runs during one term."""
 
-    def __init__(self, leader: LeaderContext, restic: Callable[[], Restic]) -> None:
-        self._restic = restic
+    def __init__(self, leader: LeaderContext) -> None:
         self._leader = leader
         self._watch = leader.watch(lambda old, new: bool(old.checkpoints.rows or new.checkpoints.rows))
         self._jobs: dict[tuple[str, Step], asyncio.Task[None]] = {}
@@ -78,8 +72,8 @@ class Driver:
             with suppress(TimeoutError):
                 async with asyncio.timeout(UPLOAD_WAIT):
                     await self._leader.wait_until(lambda state: not storing.is_uploading(state, checkpoint))
-            if storing.would_mix_instants(self._leader.state, checkpoint):
-                refusal = "the copy from before the release is not stored yet, and a rollback needs it"
+            if not gate_is_open(self._leader.state) and storing.is_unstored(self._leader.state, checkpoint):
+                refusal = "the copy from before the release is not stored yet"  # an older node overwrites it
                 await self._submit(AdvanceCheckpoint(id=checkpoint.id, step=step, refusal=refusal))
                 return
         error = ""
@@ -101,31 +95,12 @@ class Driver:
         await self._submit(AdvanceCheckpoint(id=checkpoint.id, step=step, error=error))
 
     async def _take(self, checkpoint: Checkpoint, node: Node, step: Step) -> str:
-        """Return why the node refuses the step, or "". Copies that it lacks come from their snapshot."""
-        checkpoint = self._leader.state.checkpoints.get(checkpoint.id) or checkpoint
-        outcome = await self._call(node, storing.for_call(self._leader.state, checkpoint, step))
-        if outcome.missing:
-            for restore in checkpoint.stored:
-                if restore.name in outcome.missing:
-                    await self._fetch(node, restore, checkpoint.number)
-            outcome = await self._call(node, storing.for_call(self._leader.state, checkpoint, step))
-        if outcome.missing:
-            raise Unavailable("the copy was removed again, because the node's disk is full")
-        return outcome.refusal
-
-    async def _call(self, node: Node, step: Step) -> Outcome:
+        """Return why the node refuses the step, or ""."""
+        step = storing.for_call(self._leader.state, checkpoint, step)
         async with open_call(self._leader.open_stream, node, STEP, step) as call:
             while not (outcome := await call.reply()).end:
                 call.extend()
-            return outcome
-
-    async def _fetch(self, node: Node, restore: VolumeRestore, number: int) -> None:
-        restic = self._restic().in_cluster(lambda: self._leader)
-        target = ImportParams(name=restore.name, overwrite=True, size=restore.total)
-        async with staged(self._leader, restic, node, restore, target, as_copy=number) as stream:
-            holds = local_copies.on_node(self._leader.state, node.id)
-            await stream.send({"holds": msgspec.to_builtins(holds)})
-            await expect(stream, "end")
+            return outcome.refusal
 
     async def _submit(self, command: AdvanceCheckpoint) -> None:
         with suppress(ClusterError):  # it stays due, for the next pass or the next leader

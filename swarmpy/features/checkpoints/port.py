@@ -17,20 +17,11 @@ class Exchange(Protocol):
     async def identity(self, volume: LocalVolume) -> int:
         """Return a number that `put_back` changes, and that neither writes nor a reboot do."""
 
-    async def put_back(self, volume: LocalVolume, aside: str) -> None:
+    async def put_back(self, volume: LocalVolume, suffix: str) -> None:
         """Make the copy the volume's content, atomically and durably. The replaced data is not deleted."""
 
-    async def set_aside(self, volume: LocalVolume, aside: str) -> None:
-        """After `put_back`, see that the volume `aside` has the replaced data. This may be repeated."""
-
-    async def old_number(self, volume: LocalVolume) -> int:
-        """Return the number of the checkpoint that has a separate copy beside the local one, or 0."""
-
-    async def adopt_old(self, volume: LocalVolume) -> None:
-        """Move that copy and its record to where the volume has no copy. This may be repeated."""
-
-    async def remove_old(self, volume: LocalVolume) -> None:
-        """Delete that copy and its record, if they exist."""
+    async def set_aside(self, volume: LocalVolume, suffix: str) -> None:
+        """After `put_back`, move the replaced data as `Checkpoint.suffix` says. This may be repeated."""
 
 
 class AccessMonitor(Protocol):

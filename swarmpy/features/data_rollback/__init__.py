@@ -1,1 +1,1 @@
-"""`stack rollback --data`: returns code and data together; see docs/design/data-rollback.md."""
+"""Returns a stack or a service to a snapshot, with its code; see docs/design/data-rollback.md."""

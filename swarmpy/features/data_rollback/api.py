@@ -1,4 +1,4 @@
-"""`/swarmpy/v1/stacks/{name}/data-rollback`: returns a stack to an earlier release or time, with its data."""
+"""The routes that look a snapshot up, and return a stack or one service to it."""
 
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -14,8 +14,9 @@ from swarmpy.api import request as body
 from swarmpy.api.audit import audit, skip_default_line
 from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.errors import plain_errors
+from swarmpy.api.lookup import service as find_service
+from swarmpy.api.resources.volumes import EVENTS, Output
 from swarmpy.api.router import Route, Target
-from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
 from swarmpy.features.stacks.api import releases
 from swarmpy.features.stacks.api.handlers import error_response, steps_response
 from swarmpy.features.stacks.plan.deploy import StackError, Step
@@ -34,12 +35,14 @@ from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.releases import data, history
+from swarmpy.plan.volumes import checkpoints
 from swarmpy.plan.volumes.mounts import node_name
-from swarmpy.plan.volumes.saved import Key
+from swarmpy.plan.volumes.saved import Key, short_time
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import call_node
 from swarmpy.streams.fan_out import ask_each
-lazy from swarmpy.features.data_rollback.plan import choice, lookup
+from swarmpy.streams.kept_data import way_back
+lazy from swarmpy.features.data_rollback.plan import choice, lookup, phases, services
 lazy from swarmpy.features.data_rollback.plan.choice import Choice
 lazy from swarmpy.features.snapshots.api import render as snapshots
 lazy from swarmpy.features.snapshots.api.moments import Finder
@@ -73,9 +76,13 @@ class DataRollbackApi:
         self._restic = restic
 
     def routes(self) -> list[Route]:
-        """Declare the route."""
+        """Declare the routes."""
         path = "/swarmpy/v1/stacks/{name}/data-rollback"
-        return [Route("POST", path, self.roll_back, DEPLOY, Target.STACK, audit="data rollback started")]
+        phrase = "checkpoint restore requested"
+        return [
+            Route("POST", path, self.roll_back, DEPLOY, Target.STACK, audit="data rollback started"),
+            Route("POST", "/swarmpy/v1/services/{id}/restore", self.restore, DEPLOY, audit=phrase),
+        ]
 
     async def roll_back(self, request: web.Request) -> web.Response:
         """Start the release, unless ?plan=true, and return what it changes."""
@@ -97,8 +104,6 @@ class DataRollbackApi:
     async def start(self, stack: str, params: Body, *, dry_run: bool) -> tuple[list[Step], render.Json]:
         """Return the steps and the other fields of the reply. Raises ClusterError or StackError."""
         state = await self._after_uploads(stack, params.snapshot)
-        if require_cluster(state).snapshots is None and not params.no_snapshot:
-            raise FailedPrecondition(f"the present data cannot be kept, because {NOT_CONFIGURED}")
         current = releases.latest(state, stack)
         target = None if params.to is None else rollback.choose_target(state, current, params.to)
         async with self._listing_doubts(state, stack):
@@ -114,7 +119,7 @@ class DataRollbackApi:
         state, target, substitutes = choice.without_failures(state, target)
         key = self._context.new_id()
         admit = partial(admit_step, self._context.rules())
-        restored = choice.without_checkpoints(state, chosen)
+        restored = state.with_changes(phases.outdated_checkpoints(state.at, state, chosen.restores))
         steps = rollback.plan(
             state.at, restored, target, key, admit=admit, run_jobs=params.run_jobs, user=restricted_user()
         )
@@ -134,6 +139,60 @@ class DataRollbackApi:
             "data": _render(state, chosen, [*notes, *substitutes])
             | {"undo": "" if params.no_snapshot else command},
         }
+
+    async def restore(self, request: web.Request) -> web.StreamResponse:
+        """Return a service to before its last new image, and stream the progress until its data is back."""
+        output = Output(request, EVENTS)
+        async with output.reporting():
+            service = find_service(await self._context.control().read_state(), request.match_info["id"])
+            skips = body.strict_flag(request, "no-snapshot")
+            key, chosen = await self.start_restore(service.id, self._context.request_id(request), skips)
+            await audit(request, service=service.name)
+            when = short_time(max(one.taken_at for one in chosen.restores))
+            await output.emit({"message": f"Chose snapshot {chosen.snapshot[:SHORT_ID_LENGTH]} of {when}"})
+            await output.emit({"message": f"Stopping service {service.name} to put its data back"})
+            for line in await self._outcome(key):
+                await output.emit({"message": line})
+        return output.response
+
+    async def start_restore(self, service_id: str, request_id: str, skips: bool) -> tuple[str, Choice]:
+        """Return the ID of the release that restores a service, and its data. Raises ClusterError."""
+        state = await self._context.unfiltered_control().read_state()
+        service = find_service(state, service_id)
+        stack = history.stack_of(service)
+        checkpoint = checkpoints.of_service(state, service.name)
+        state = await self._after_uploads(stack, checkpoint.snapshot_id if checkpoint else "")
+        service = find_service(state, service_id)
+        async with self._listing_doubts(state, stack):
+            if (found := services.from_checkpoint(state, service)) is None:
+                now = max(state.at, self._context.clock.now())
+                moment = await self._before(state, lookup.last_image(now, state, service))
+                found = services.from_snapshot(state, service, moment)
+                self._check_access(state, stack, moment, found[0].restores)
+        chosen, spec = found
+        update = services.update_to(state, service, spec)
+        admit_step(self._context.rules(), state.at, state, update, restricted_user())
+        key = self._context.new_id()
+        restores = choice.release_data(state, key, chosen, skips_snapshot=skips)
+        release = services.release_for(service, key, update, restores)
+        result = await self._context.submit(StartRelease(request_id=request_id, release=release))
+        return result.id, chosen
+
+    async def _outcome(self, key: str) -> list[str]:
+        """Wait until a service's data is back, and return how to undo that. Raises ClusterError."""
+        control = self._context.unfiltered_control()
+        state = await control.read_state()
+        while (release := state.releases.get(key)) and release.data and release.awaits_data:
+            if error := release.data.error:
+                raise FailedPrecondition(f"the data is not back yet: {error}. The cluster keeps trying")
+            state = await control.wait_changed(state.version, timeout=POLL_INTERVAL)
+        if release is None or release.data is None or not release.has_replaced_data:
+            raise FailedPrecondition(release.reason if release else "the service was removed")
+        if not (kept := release.data.kept):
+            return []
+        if release.is_standalone:
+            return way_back(state, kept[0].id, ((one.name, one.target) for one in kept))
+        return [f"To return to the present: {data.return_command(release.stack, kept[0].id)}"]
 
     async def _find(self, state: ClusterState, stack: str, params: Body, target: Release | None) -> Moment:
         """Look up the snapshot that a request means. Raises ClusterError."""
@@ -171,6 +230,8 @@ class DataRollbackApi:
         try:
             yield
         except lookup.InDoubtError as doubt:
+            if not stack:
+                raise FailedPrecondition(f"{doubt.message}: see 'swarmpy snapshot ls'") from None
             found = await self._listing(state)
             items = snapshots.listing(state, found or None, Access(state, restricted_user()), stack)
             raise FailedPrecondition(

@@ -32,7 +32,7 @@ class DataRollback(Feature):
         return ManagerPart(LeaderLoop("data-rollbacks", partial(_drive, restic=self._restic)))
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
-        """Return the handler of `stack rollback --data`."""
+        """Return the handlers of `stack rollback --data` and `service restore`."""
         return [DataRollbackApi(api, lambda: self._restic().in_cluster(api.unfiltered_control))]
 
 

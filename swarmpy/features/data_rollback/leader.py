@@ -17,16 +17,19 @@ from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceData, ForgetVolume
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
-from swarmpy.model.objects import Release, ReleaseData, SnapshotScope, VolumeRestore
+from swarmpy.model.ids import derive_id
+from swarmpy.model.objects import Release, ReleaseData, VolumeRestore
 from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.snapshots import KEEP, KeepParams
 from swarmpy.model.streams.volumes import REMOVE, ImportParams, RemoveParams
+from swarmpy.plan.levels import require_gate
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle import halts
 from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.streams import kept_data
-from swarmpy.streams.calls import open_call
+from swarmpy.streams.calls import call_node, open_call
 from swarmpy.streams.replacement import Part, Replacement
 from swarmpy.streams.task_group import TaskGroup
 from swarmpy.streams.volume_copy import expect
@@ -155,12 +158,11 @@ class _Rollback(Replacement):
         if self._data.phase != "stopping":
             return
         labels = {_key(one): one.labels for one in self._data.volumes}
-        scope = SnapshotScope(
-            reason="replaced", stack=self._release.stack, release=self._release.number, volumes=tuple(labels)
-        )
-        kept = await kept_data.keep(self._leader, scope)
+        kept = await kept_data.keep(self._leader, phases.scope_of(self._release, self._data.volumes))
         if kept.warnings:
-            raise FailedPrecondition(f"{kept.warnings[-1]}. Use --no-snapshot to replace that data for good")
+            restores = await self._keep_on_nodes(parts, kept.warnings[-1])
+            await self._enter(replace(self._data, phase="replacing", kept=restores))
+            return
         restores = tuple(
             VolumeRestore(
                 id=kept.id,
@@ -175,6 +177,28 @@ class _Rollback(Replacement):
             for one in kept.volumes
         )
         await self._enter(replace(self._data, phase="replacing", kept=restores))
+
+    async def _keep_on_nodes(self, parts: Sequence[Part], cause: str) -> tuple[VolumeRestore, ...]:
+        """Have the nodes set copies aside of the data that was not stored, and return their restores."""
+        number = self._leader.state.releases[self._release.id].created_at
+        copied = set[Key]()
+        try:
+            require_gate(self._leader.state, "copies of replaced data")
+            for node in {part.node.id: part.node for part in parts}.values():
+                names = tuple(part.name for part in parts if part.node.id == node.id)
+                reply = await call_node(
+                    self._open_stream, node, KEEP, KeepParams(volumes=names, number=number)
+                )
+                copied.update((name, node.id) for name in reply.end)
+        except ClusterError as error:
+            advice = "Use --no-snapshot to replace that data for good"
+            raise FailedPrecondition(f"{cause}; {error.message}. {advice}") from None
+        key = derive_id(self._release.id, "replaced")
+        now = self._leader.clock.now()
+        return tuple(
+            VolumeRestore(id=key, snapshot="", taken_at=now, name=name, target=node_id, copy=number)
+            for name, node_id in sorted(copied)
+        )
 
     async def _store_written(self) -> None:
         phase = "replacing" if self._data.phase == "stopping" else self._data.phase

@@ -2,6 +2,7 @@
 
 from typing import Literal
 
+from swarmpy.model.ids import derive_id
 from swarmpy.model.objects.base import Object
 from swarmpy.model.objects.volumes import VolumeRestore
 
@@ -35,13 +36,30 @@ class Checkpoint(Object, frozen=True, kw_only=True, tag="checkpoint"):
     failed_version: int = 0
     """Why the update to this `spec_version` failed, while its failure action waits for the restore."""
     requested: bool = False
-    """Whether a user asked for the latest restore."""
+    """Whether a user asked for its restore. Only the previous release sets it."""
     suffix: str = ""
-    """Follows a volume's name in the name of the volume that gets the data which a restore replaces."""
+    """The number under which a restore sets the replaced data aside. Until an upgrade is complete, it is the
+    suffix of the volumes that get that data.
+    """
     has_snapshot: bool = False
     """Whether a snapshot has been queued that stores the copies."""
     stored: tuple[VolumeRestore, ...] = ()
-    """What that has stored. A later snapshot may overwrite these copies, and a restore then fetches them."""
+    """What that has stored. A later snapshot may overwrite these copies."""
+
+    @property
+    def snapshot_id(self) -> str:
+        """The ID of the snapshot that stores its copies."""
+        return derive_id(self.id, "snapshot")
+
+    @property
+    def replaced_id(self) -> str:
+        """The ID of the snapshot of the data that its restore has replaced."""
+        return derive_id(self.id, "replaced")
+
+    @property
+    def keys(self) -> tuple[tuple[str, str], ...]:
+        """Each volume's name and its node's ID."""
+        return tuple((name, self.node_id) for name in self.volumes)
 
     @property
     def is_pending(self) -> bool:

@@ -8,6 +8,9 @@ from swarmpy.model.objects.git import StoredValue
 from swarmpy.model.objects.stack_settings import StackSettings
 from swarmpy.model.objects.volumes import ImageVolume, VolumeRestore
 
+STANDALONE = "service:"
+"""With the name of a service that is in no stack, this is the `Release.stack` of its restores."""
+
 
 class ReleaseSpec(Object, frozen=True, kw_only=True, tag="release-spec"):
     """The spec of a service or network as releases keep it. `id` is its hash, so releases share it."""
@@ -168,6 +171,16 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     """Whether that snapshot could not return all of the stack's data."""
     was_undone: bool = False
     """Whether a checkpoint has put back all data that it could have changed."""
+
+    @property
+    def is_standalone(self) -> bool:
+        """Whether it only carries the restore of a service that is in no stack."""
+        return self.stack.startswith(STANDALONE)
+
+    @property
+    def returns_one_service(self) -> bool:
+        """Whether it is a `service restore`."""
+        return self.data is not None and self.source == "api"
 
     @property
     def awaits_data(self) -> bool:

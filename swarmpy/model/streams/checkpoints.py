@@ -24,10 +24,8 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
     requested: bool = False
     """As in `Checkpoint`."""
     holds: Holds = Holds()
-    stored: tuple[str, ...] = ()
-    """The volumes whose copies can be fetched from a snapshot."""
     keeps_copies: bool = False
-    """Whether snapshots go on using the copies. The leader adds these three fields only for the call."""
+    """Whether snapshots go on using the copies. The leader adds these two fields only for the call."""
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
@@ -35,8 +33,6 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
 
     end: bool = False
     refusal: str = ""
-    missing: tuple[str, ...] = ()
-    """The volumes whose copies must be fetched before the restore is tried again."""
 
 
 STEP = NodeCall("checkpoint.step", Step, Outcome, timeout=60.0)

@@ -172,6 +172,19 @@ class ReleaseParams(msgspec.Struct, frozen=True, kw_only=True):
     holds: Holds
 
 
+class KeepParams(msgspec.Struct, frozen=True, kw_only=True):
+    """Copies volumes that no task uses, and sets the copies aside under `number`."""
+
+    volumes: tuple[str, ...]
+    number: int
+
+
+class KeepReply(msgspec.Struct, frozen=True):
+    """The names of those that exist."""
+
+    end: list[str]
+
+
 class Lock(msgspec.Struct, frozen=True, kw_only=True):
     """The holder of a lock in a repository."""
 
@@ -211,5 +224,6 @@ SAVE = NodeCall("snapshot.save", SaveParams, SaveReply, timeout=None)
 BINDS = NodeCall("snapshot.binds", BindsParams, BindsReply, timeout=None)
 CLEAN = NodeCall("snapshot.clean", CleanParams, Done, timeout=120.0)
 RELEASE = NodeCall("snapshot.release", ReleaseParams, Done, timeout=10.0)
+KEEP = NodeCall("snapshot.keep", KeepParams, KeepReply, timeout=None)
 LOCKS = NodeCall("snapshot.locks", LocksParams, LocksReply, timeout=10.0)
 RELAY = NodeCall("snapshot.relay", Empty, Empty, timeout=None)

@@ -89,6 +89,8 @@ class LocalVolume(msgspec.Struct, frozen=True, kw_only=True):
     empty: bool = False
     mark: Mark | None = None
     """Like `empty`, this is read only for a survey."""
+    aside: int = 0
+    """Within its node, selects the copy that was set aside under this number in place of the usual one."""
 
 
 def check_access(volume: LocalVolume, *, idle: bool = False) -> None:
@@ -159,8 +161,6 @@ class RestoreParams(msgspec.Struct, frozen=True, kw_only=True):
     repository: Repository
     snapshot: str
     target: ImportParams
-    as_copy: int = 0
-    """The number under which the files become the volume's local copy. The volume then stays as it is."""
 
 
 class WriteBackParams(msgspec.Struct, frozen=True, kw_only=True):

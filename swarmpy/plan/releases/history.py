@@ -9,6 +9,7 @@ from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels import releases as label
 from swarmpy.model.objects import Release, ReleaseSpec, Service
+from swarmpy.model.objects.releases import STANDALONE
 from swarmpy.model.specs import SECOND
 from swarmpy.state.changes import Delete
 from swarmpy.state.cluster_state import ClusterState
@@ -23,6 +24,11 @@ def stack_of(service: Service) -> str:
     """Return the name of the service's stack, or "". A temporary service is in no release."""
     view = service.requested.view
     return "" if view.is_temporary else view.labels.get(NAMESPACE_LABEL, "")
+
+
+def history_of(service: Service) -> str:
+    """Return the `Release.stack` of a service's releases. Outside a stack, only its restores are releases."""
+    return stack_of(service) or STANDALONE + service.name
 
 
 def service_names(state: ClusterState, stack: str) -> set[str]:

@@ -7,12 +7,12 @@ the next release needs it. See docs/design/snapshots.md.
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from swarmpy.model.objects import Checkpoint, Snapshot
+from swarmpy.model.objects import Checkpoint, Snapshot, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import Holds
 from swarmpy.plan.releases import data
-from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
 
@@ -43,6 +43,8 @@ def _of_snapshot(state: ClusterState, run: Snapshot) -> Iterator[Hold]:
 
 
 def _of_checkpoint(checkpoint: Checkpoint) -> Iterator[Hold]:
+    if checkpoint.phase == "restoring" and checkpoint.suffix.isdecimal():
+        yield from (Hold(key, int(checkpoint.suffix), is_in_use=True) for key in checkpoint.keys)
     if checkpoint.phase in ("restored", "skipped", "discarding"):
         return
     stored = {one.name for one in checkpoint.stored if checkpoint.phase == "kept"}
@@ -56,6 +58,9 @@ def _of_restores(state: ClusterState) -> Iterator[Hold]:
     for release in state.releases:
         if release.data and release.awaits_data:
             restores += [((one.name, one.target), one) for one in release.data.volumes]
+            yield from (
+                Hold((one.name, one.target), release.created_at, True) for one in release.data.volumes
+            )
     for key, restore in restores:
         if restore is not None and restore.copy and restore.phase != "failed":
             yield Hold(key, restore.copy, is_in_use=True)
@@ -89,14 +94,21 @@ def after_failures(state: ClusterState) -> set[Key]:
 
 def replaced(state: ClusterState, number: int) -> set[Key]:
     """Return the volumes whose copy with this number has been overwritten for a later release."""
-    later = (entry for other in state.snapshots if other.copy > number for entry in other.volumes)
-    return {(entry.name, entry.node_id) for entry in later if entry.taken_at and not entry.error}
+    later = (run for run in state.snapshots if run.copy > number)
+    copied = ((run, (one.name, one.node_id)) for run in later for one in run.volumes if one.taken_at)
+    kept = {hold.key for hold in holds(state) if hold.number == number and hold.has_failed}
+    return {key for run, key in copied if key in run.required} - kept
+
+
+def _users(state: ClusterState, name: str, node_id: str) -> tuple[VolumeUser, ...]:
+    record = record_of(state, name, node_id)
+    return record.users if record else ()
 
 
 def manifest_of(state: ClusterState, run: Snapshot) -> Manifest:
     """Describe the snapshot's local copies as if they were stored, so that a restore can choose them."""
     assert state.cluster is not None
-    gone = replaced(state, run.copy)
+    gone = set() if run.is_of_replaced_data else replaced(state, run.copy)  # that is set aside
     entries = (
         SavedVolume(
             name=one.name,
@@ -106,6 +118,7 @@ def manifest_of(state: ClusterState, run: Snapshot) -> Manifest:
             snapshot_id=run.id,
             taken_at=one.taken_at,
             copy=run.copy,
+            users=_users(state, one.name, one.node_id),
             stack=run.scope.stack if run.scope else "",
         )
         for one in run.volumes

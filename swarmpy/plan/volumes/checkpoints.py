@@ -2,6 +2,7 @@
 
 from datetime import UTC, datetime
 
+from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Checkpoint, Service, Task
 from swarmpy.model.specs import SECOND, service_view
@@ -113,14 +114,14 @@ def describe(state: ClusterState, checkpoint: Checkpoint) -> str:
             return f"the new image runs without a copy of {volumes}, because {checkpoint.reason}"
         case "restoring" if checkpoint.reason:
             return f"the copy of {volumes} cannot be put back yet: {checkpoint.reason}"
-        case "restoring" if checkpoint.requested:
-            return f"putting back the copy of {volumes}"
         case "restoring":
             return f"putting back the copy of {volumes}, unless a client has reached the new version"
         case "restored":
+            kept = f"snapshot {checkpoint.replaced_id[:SHORT_ID_LENGTH]}"
+            if not checkpoint.suffix.isdecimal():
+                kept = subject(checkpoint, checkpoint.suffix)
             return (
-                f"the data of {time_of(checkpoint)} is back in {volumes}, and what it replaced is kept in "
-                f"{subject(checkpoint, checkpoint.suffix)}"
+                f"the data of {time_of(checkpoint)} is back in {volumes}, and what it replaced is in {kept}"
             )
     if not is_reachable(state.nodes.get(checkpoint.node_id)):
         return f"a copy of {volumes} is out of reach, on node {node_name(state, checkpoint.node_id)}"

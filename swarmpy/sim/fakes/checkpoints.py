@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from swarmpy.features.checkpoints.port import CheckpointPorts
 from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
 from swarmpy.model.labels.snapshots import VOLUME_LABEL
@@ -34,7 +36,7 @@ class SimExchange:
         """Return how often the volume's content was exchanged."""
         return self.storage.exchanges.get(volume.name, 0)
 
-    async def put_back(self, volume: LocalVolume, aside: str) -> None:
+    async def put_back(self, volume: LocalVolume, suffix: str) -> None:
         """Exchange the content and the copy."""
         await asyncio.sleep(LATENCY)
         content = self.storage.content
@@ -42,23 +44,16 @@ class SimExchange:
         content[volume.name], self.copies[path] = self.copies[path], content[volume.name]
         self.storage.exchanges[volume.name] = await self.identity(volume) + 1
 
-    async def set_aside(self, volume: LocalVolume, aside: str) -> None:
-        """Make a volume of the replaced content."""
+    async def set_aside(self, volume: LocalVolume, suffix: str) -> None:
+        """Make a copy or a volume of the replaced content."""
         await asyncio.sleep(LATENCY)
-        path = self.live.directory(volume, copy=True)
-        if path in self.copies:
-            self.storage.content[aside] = self.copies.pop(path)
-            self.storage.labels[aside] = {VOLUME_LABEL: "false"}
-
-    async def old_number(self, volume: LocalVolume) -> int:
-        """Return 0, because no simulated checkpoint has a separate copy."""
-        return 0
-
-    async def adopt_old(self, volume: LocalVolume) -> None:
-        """Do nothing."""
-
-    async def remove_old(self, volume: LocalVolume) -> None:
-        """Do nothing."""
+        if (content := self.copies.pop(self.live.directory(volume, copy=True), None)) is None:
+            return
+        if suffix.isdecimal():
+            self.copies[self.live.directory(replace(volume, aside=int(suffix)), copy=True)] = content
+        else:
+            self.storage.content[volume.name + suffix] = content
+            self.storage.labels[volume.name + suffix] = {VOLUME_LABEL: "false"}
 
 
 class SimMonitor:

@@ -219,7 +219,6 @@ class SimDependencies:
                 lambda: checkpoint_ports(
                     self.live_volumes, machine.volumes, machine.sim.restic, machine.dockerd
                 ),
-                lambda: self.restic,
             ),
             Memory(host=None),
             Notifications(machine.sim.messenger, self.disk),

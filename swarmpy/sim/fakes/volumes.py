@@ -260,7 +260,8 @@ class SimVolumes:
             raise EngineError(f"get {name}: no such volume", missing=True)
         self._storage.labels.pop(name, None)
         self._storage.marks.pop(name, None)
-        self._storage.holds.pop(name, None)
+        for key in [key for key in self._storage.holds if key.partition("@")[0] == name]:
+            del self._storage.holds[key]
         self._storage.options.pop(name, None)
         self._storage.hostnames.pop(name, None)
 

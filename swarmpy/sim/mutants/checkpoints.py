@@ -27,7 +27,7 @@ def _too_early() -> list[Patch]:
     async def last_pass(*_: object) -> None:
         pass
 
-    return [(StepRunner, "_last_pass", last_pass)]
+    return [(holds, "last_pass", last_pass)]
 
 
 @bug("held-copy-overwritten", "a snapshot overwrites a copy, and leaves its record", scenario="checkpoints")

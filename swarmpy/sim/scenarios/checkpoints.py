@@ -11,8 +11,8 @@ from functools import partial
 from typing import Any
 
 from swarmpy.features.checkpoints.plan import lifecycle
-from swarmpy.features.checkpoints.plan.admission import restore_command
-from swarmpy.model.commands import StartSnapshot
+from swarmpy.features.data_rollback.plan import choice, services
+from swarmpy.model.commands import StartRelease, StartSnapshot
 from swarmpy.model.ids import derive_id
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TaskState
@@ -91,13 +91,20 @@ class CheckpointScenario(LeaderFaultScenario):
         await apply_spec(control, state, SERVICE, json.dumps(spec))
 
     async def _restore(self, control: ControlPlane, state: ClusterState) -> None:
-        await control.submit(restore_command(state, state.services[SERVICE]))
+        service = state.services[SERVICE]
+        if found := services.from_checkpoint(state, service):
+            key = derive_id("restore", state.version)
+            data = choice.release_data(state, key, found[0], skips_snapshot=False)
+            release = services.release_for(service, key, services.update_to(state, service, found[1]), data)
+            await control.submit(StartRelease(release=release))
 
     async def _snapshot(self, control: ControlPlane, state: ClusterState) -> None:
         await control.submit(StartSnapshot(snapshot=Snapshot(id=derive_id("snapshot", state.version))))
 
     def _phase(self) -> str:
         checkpoint = checkpoints.of_service(self._state, SERVICE)
+        if any(release.awaits_data for release in self._state.releases):
+            return "restoring"
         return checkpoint.phase if checkpoint else ""
 
     async def _strike_during(self, phase: str) -> None:
@@ -146,17 +153,24 @@ class CheckpointScenario(LeaderFaultScenario):
             await self._restore_by_hand(version)
         await self._wait_for(self._unsettled)
         assert self._home is not None
-        kept = {row for data in self._home.volumes.content.values() for row in data.split(b",")}
+        restic = self.sim.restic
+        places = *self._home.volumes.content.values(), *restic.directories.values(), *restic.files.values()
+        kept = {row for data in places for row in data.split(b",")}
         if lost := self._acknowledged - kept:
-            self.sim.report_violation("failed-data-kept", f"no volume has the rows {sorted(lost)}")
+            self.sim.report_violation(
+                "failed-data-kept", f"no volume or snapshot has the rows {sorted(lost)}"
+            )
 
     async def _restore_by_hand(self, version: int) -> None:
         self._sacrificed.add(b"%d" % version)
-        if version % 2:  # the copy is then overwritten if it is stored, and the restore has to fetch it
+        if version % 2:  # the copy is then overwritten if it is stored, and the restore reads the snapshot
             await self._attempt(self._snapshot)
             await asyncio.sleep(5)
         await self._attempt(self._restore)
         await self._strike_during("restoring")
+        await self._wait_for(self._undecided)
+        if self._phase() in ("kept", "trial"):  # the fault has ended it before any data changed
+            await self._attempt(self._restore)
 
     async def main(self) -> None:
         """Form the cluster, create the service and run the rounds."""

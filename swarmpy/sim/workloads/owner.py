@@ -231,9 +231,8 @@ class Owner:
         listing = await self._cluster.run_cli(shop.user, command)
         for line in reversed(listing.text.splitlines()):
             key, *words = line.replace(",", "").split()
-            if words[:2] in (["complete", "replaced"], ["complete", "removed"]) and {volume, shop.name} & {
-                *words
-            }:
+            is_kept = words[0] in ("complete", "local") and words[1] in ("replaced", "removed")
+            if is_kept and {volume, shop.name} & {*words}:
                 return {f"swarmpy snapshot restore --overwrite --at {key} {volume}"}
         return set()
 
@@ -315,9 +314,7 @@ class Owner:
         result = await self._run(shop.user, command, promised)
         if result.output.code and not result.is_disturbed:
             self._violate("way-back", f"'{command}' failed: {result.output.text}")
-        kept = [one for machine in self._sim.machines.values() for one in machine.volumes.content.values()]
-        if lost := [one for one in result.replacements if one.old not in kept]:
-            await self._note_ways_back(shop, replace(result, replacements=lost))
+        await self._note_ways_back(shop, result)
         if result.replacements:
             self.counts["checkpoints"] += 1
             self._on_replaced(shop, is_rollback=False)

@@ -11,7 +11,7 @@ import pytest
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
 from tests.e2e.private_labs import new_lab
 
-pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.full, pytest.mark.timeout(600)]
 
 STACK, WEB, SIDE, VOLUME = "forge", "forge_web", "forge_side", "forge_data"
 GOOD = "test -e /data/v3 && exit 1; echo served >/data/index.html; exec httpd -f -h /data"
@@ -56,12 +56,15 @@ class Forge:
     def update_state(self) -> str:
         return self.run("service", "inspect", "--format", "{{.UpdateStatus.State}}", WEB).strip()
 
-    def assert_restored(self) -> None:
+    def assert_restored(self, output: str = "") -> None:
+        """Check the site, and that the snapshot which `output` or `explain` names has the replaced data."""
         page = self.cluster.exec_on("m1", "curl", "-s", "-H", "Host: forge.test", "http://127.0.0.1/")
         assert page.stdout == "served\n"
-        [aside] = re.findall(r"kept in volume (\S+)", self.run("explain", WEB))
-        assert "v3" in self.files(aside)
-        self.run("volume", "rm", "--force", "--no-snapshot", aside)
+        [key] = re.findall(r"(?:is in snapshot|--at) (\w+)", output or self.run("explain", WEB))
+        self.run("snapshot", "restore", "--at", key, "--as", "replaced", "--node", "m1", VOLUME)
+        assert "v3" in self.files("replaced")
+        self.run("volume", "rm", "--force", "--no-snapshot", "replaced")
+        assert "-failed-" not in self.engine("volume", "ls")
 
     def start_unready_version(self) -> str:
         """Return the name of a container that has migrated the data, and listens on another port."""
@@ -101,7 +104,6 @@ def test_a_failed_migration_undoes_itself(forge: Forge) -> None:
     assert forge.files() == {"index.html", "note"}
 
 
-@pytest.mark.restic
 def test_a_later_snapshot_reuses_the_one_copy_and_the_checkpoint_comes_back_from_the_repository(
     forge: Forge,
 ) -> None:
@@ -111,8 +113,7 @@ def test_a_later_snapshot_reuses_the_one_copy_and_the_checkpoint_comes_back_from
     folder = f"/var/lib/docker/volumes/{VOLUME}"
     listing = forge.cluster.exec_on("m1", "sh", "-c", f"cd {folder}; echo swarmpy-c* swarmpy-copy/_data/v*")
     assert listing.stdout.split() == ["swarmpy-copy", "swarmpy-copy/_data/v3"]
-    forge.run("service", "restore", WEB)
-    forge.assert_restored()
+    forge.assert_restored(forge.run("service", "restore", WEB))
     assert forge.files() == {"index.html", "note"}
 
 
@@ -160,11 +161,27 @@ def check_way(forge: Forge, way: str) -> None:
     assert reason in explanation
     assert forge.update_state() == "paused"
     assert "v3" in forge.files()
-    forge.run(*re.findall(r"'swarmpy (service restore \w+)'", explanation)[0].split())
-    forge.assert_restored()
+    forge.assert_restored(forge.run(*re.findall(r"'swarmpy (service restore \w+)'", explanation)[0].split()))
 
 
 @pytest.mark.engines
 def test_data_that_may_have_been_reached_is_put_back_only_on_request(forge: Forge) -> None:
     for way in WAYS:
         check_way(forge, way)
+
+
+def test_without_snapshots_the_replaced_data_stays_on_its_node(forge: Forge) -> None:
+    forge.run("snapshot", "configure", "--disable")
+    forge.run("exec", WEB, "touch", "/data/note")
+    assert "its data was put back too" in forge.deploy(EXITS, status=1)
+    [key] = re.findall(r"is in snapshot (\w+)", forge.run("explain", WEB))
+    forge.deploy("touch /data/v3; exec httpd -f -h /data")
+    forge.run("exec", WEB, "touch", "/data/later")
+    undo = re.findall(r"present: swarmpy (.*)", forge.run("service", "restore", WEB))[0]
+    assert forge.files() == {"index.html", "note"}
+    assert key in forge.run("snapshot", "ls")
+    forge.run(*undo.split())
+    assert forge.files() == {"index.html", "note", "v3", "later"}
+    forge.run("snapshot", "restore", "--overwrite", "--at", key, VOLUME)
+    assert forge.files() == {"index.html", "note", "v3"}
+    forge.run("snapshot", "configure", "--repo", "built-in")

@@ -1,16 +1,19 @@
 """A checkpoint and the snapshot before its release share one copy, on whole nodes in virtual time."""
 
 import asyncio
+import re
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
 from swarmpy.api.render import timestamp
-from swarmpy.features.checkpoints.plan.admission import restore_command
+from swarmpy.features.data_rollback.api import DataRollbackApi
 from swarmpy.features.snapshots.plan.problems import lost_copies
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.volumes import checkpoints
 from tests.features.clones.scripted import SHOP, run
 from tests.features.data_rollback.shop import Shop
@@ -34,13 +37,14 @@ class RoutedShop(Shop):
         return checkpoints.of_service(await self.state(), "shop_web")
 
     async def restore_service(self):
-        state = await self.state()
-        await self.call(
-            lambda context: context.submit(restore_command(state, state.service_named("shop_web")))
-        )
-        async with asyncio.timeout(60):
-            while (await self.checkpoint()).phase != "restored":
-                await asyncio.sleep(0.5)
+        service = (await self.state()).service_named("shop_web")
+
+        async def request(context):
+            api = DataRollbackApi(context, lambda: self.stage.restic.in_cluster(context.control))
+            await api.start_restore(service.id, "", False)
+
+        await self.call(request)
+        assert (await self.ended()).state == "succeeded"
 
     def after_a_new_image(self, scenario, *, is_broken):
         """Run a scenario that must bring back every write of version 1, and none of version 2."""
@@ -74,10 +78,11 @@ def shop(monkeypatch):
 
 
 @pytest.mark.parametrize("is_broken", [False, True])
-def test_a_rollback_with_data_has_the_old_versions_last_write(shop, is_broken):
+def test_a_restore_has_the_old_versions_last_write_and_stops_no_other_service(shop, is_broken):
     async def scenario():
-        await shop.roll_back(no_snapshot=is_broken)
-        assert (await shop.ended()).state == "succeeded"
+        others = [one.id for _, one, _ in shop.containers() if "shop_web" not in one.name]
+        await shop.restore_service()
+        assert others == [one.id for _, one, _ in shop.containers() if "shop_web" not in one.name]
 
     shop.after_a_new_image(scenario, is_broken=is_broken)
 
@@ -99,7 +104,7 @@ def test_after_a_job_all_volumes_go_back_to_before_it(shop, is_broken):
         assert [one["name"] for one in volumes] == ["data", "files"]
         assert max(one["taken_at"] for one in volumes) < timestamp(started + SECOND)
         assert "service restore" not in str(shop.steps), "that would return one volume to another time"
-        await shop.roll_back(no_snapshot=is_broken)
+        await shop.roll_back()
         assert (await shop.ended()).state == "succeeded"
         assert b"2" not in b"".join(shop.content().values())
         writing.cancel()
@@ -134,4 +139,108 @@ def test_without_a_job_a_service_goes_back_to_the_same_instant_as_its_database()
         await cluster.cli("stack rollback -q --data shop")
         assert cluster.content("shop") == {"data": b"early", "uploads": b"early"}
 
+    run(script)
+
+
+def forge(image, *volumes, **services):
+    web = {"image": image, "volumes": ["data:/data", *volumes], "x-routes": ["shop.test,port=80,tls=off"]}
+    return {"services": {"web": web, **services}, "volumes": {"data": None, "shared": None}}
+
+
+async def migrate(cluster, deploy, code=0):
+    """Deploy a second image, which writes to the data as soon as it starts."""
+    cluster.write(b"old")
+    for machine in cluster.sim.machines.values():
+        machine.dockerd.on_start = lambda one: one.image.endswith(":2") and cluster.write(b"new")
+    return await deploy(code=code)
+
+
+@pytest.mark.parametrize("is_disabled", [False, True])
+def test_an_automatic_return_keeps_the_replaced_data_in_a_snapshot_and_ends_the_failure(is_disabled):
+    async def script(cluster):
+        if is_disabled:
+            await cluster.cli("snapshot configure --disable")
+        await cluster.deploy("shop", forge("app:1"))
+        await migrate(cluster, partial(cluster.deploy, "shop", forge("misconfigured:2")), code=1)
+        await cluster.released("shop")
+        assert cluster.content("shop") == {"data": b"old"}
+        key = re.search(r"replaced is in snapshot (\w+)", await cluster.cli("explain shop_web"))[1]
+        assert "has failed" not in await cluster.deploy("shop", forge("app:3"))
+        assert checkpoints.of_service(cluster.state, "shop_web").has_copy
+        assert key in await cluster.cli("snapshot ls")
+        await cluster.cli("snapshot restore --overwrite shop_data", code=int(is_disabled))
+        assert cluster.content("shop") == {"data": b"old"}
+        await cluster.cli(f"snapshot restore --overwrite --at {key} shop_data")
+        assert cluster.content("shop") == {"data": b"new"}
+
+    run(script)
+
+
+@pytest.mark.parametrize("is_disabled", [False, True])
+def test_a_restore_prints_its_undo_and_data_that_is_not_stored_lasts_a_week(is_disabled):
+    async def script(cluster):
+        if is_disabled:
+            await cluster.cli("snapshot configure --disable")
+        await cluster.deploy("shop", forge("app:1"))
+        await migrate(cluster, partial(cluster.deploy, "shop", forge("app:2")))
+        cluster.write(b"rows")
+        output = await cluster.cli("service restore shop_web")
+        assert cluster.content("shop") == {"data": b"old"}
+        assert "Nothing was changed" in await cluster.cli("service restore shop_web", code=1)
+        await cluster.deploy("shop", forge("app:3"))
+        for machine in cluster.sim.machines.values():
+            machine.dockerd.on_start = lambda _: None
+        await cluster.cli(re.search("To return to the present: (.*)", output)[1])
+        assert cluster.content("shop") == {"data": b"rows"}
+        assert [one.image for _, one in cluster.containers("shop", "web")] == ["app:2"]
+        assert any("@" in path for path in cluster.sim.restic.directories) == is_disabled
+        for machine in cluster.sim.machines.values():
+            machine.clock.jump(8 * DAY)
+        await asyncio.sleep(150)
+        assert not any("@" in path for path in cluster.sim.restic.directories)
+
+    run(script)
+
+
+def test_a_service_with_data_that_no_checkpoint_can_have_returns_whole_from_its_releases_snapshot():
+    def file(image):
+        return forge(image, "shared:/shared", side={"image": "side:1", "volumes": ["shared:/shared"]})
+
+    async def script(cluster):
+        await cluster.deploy("shop", file("app:1"))
+        await migrate(cluster, partial(cluster.deploy, "shop", file("app:2")))
+        assert checkpoints.of_service(cluster.state, "shop_web") is None
+        await cluster.cli("service restore shop_web")
+        assert cluster.content("shop") == {"data": b"old", "shared": b"old"}
+        assert [one.image for _, one in cluster.containers("shop", "web")] == ["app:1"]
+
+    run(script)
+
+
+def test_a_service_outside_a_stack_returns_too_and_leaves_no_history():
+    async def script(cluster):
+        route = "--route shop.test,port=80,tls=off"
+        await cluster.cli(f"service create -q --name web --mount src=shop_data,dst=/data {route} app:1")
+        await migrate(cluster, partial(cluster.cli, "service update -q --image app:2 web"))
+        output = await cluster.cli("service restore web")
+        assert cluster.content("shop") == {"data": b"old"}
+        assert "service:" not in await cluster.cli("status") + await cluster.cli("stack ls")
+        await cluster.cli(re.search("earlier data back: (.*)", output)[1])
+        assert cluster.content("shop") == {"data": b"new"}
+        await cluster.cli("service rm web")
+        assert (cluster.state.releases.rows, cluster.state.stack_settings.rows) == ({}, {})
+
+    run(script)
+
+
+def test_a_checkpoint_is_not_listed_as_a_snapshot_of_its_stack():
+    async def script(cluster):
+        await cluster.deploy("shop")
+        await cluster.deploy("shop", SHOP | {"services": SHOP["services"] | {"web": newer}})
+        key = checkpoints.of_service(cluster.state, "shop_web").snapshot_id
+        listing = await cluster.get("root", "/swarmpy/v1/stacks/shop/snapshots")
+        [item] = [one for one in listing["snapshots"] if one["id"] == key]
+        assert (item["scope"]["stack"], item["release"], item["returnable"]) == ("", 1, False)
+
+    newer = SHOP["services"]["web"] | {"image": "app:2"}
     run(script)

@@ -1,11 +1,10 @@
 """When a checkpoint is taken, put back and given up, with the node's answers given by the test."""
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.features.checkpoints.plan import lifecycle, steps
-from swarmpy.features.checkpoints.plan.admission import restore_command
 from swarmpy.features.checkpoints.plan.problems import checkpoint_problems
+from swarmpy.features.data_rollback.plan import services
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
 from swarmpy.model.disks import FILLING, FULL, DiskPressure
@@ -13,12 +12,11 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels.checkpoints import LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.objects import Repository, SnapshotSettings, TaskStatus
+from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.pipeline.reconcile import Planner
 from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.volumes import checkpoints, replicas
-from swarmpy.state.changes import Delete, Put
 from tests.features.rules import RULES
 from tests.plan.harness import SECOND, spec
 from tests.plan.orchestrator.routed_site import BIND, ROUTE, VOLUME, Site
@@ -144,14 +142,11 @@ def test_a_refusal_leaves_the_failure_action_and_names_the_command(action, state
     assert site.service.update.state == state
     assert "swarmpy service restore web" in site.service.update.message
     assert site.problems() == ["Data may have been migrated"]
-    site.submit(restore_command(site.state, site.service))
-    site.stop_retired()
-    assert (site.step.requested, site.startable()) == (True, [])
-    site.answer("restore")
-    site.advance(5)
-    assert site.startable() == ["app:1"]
-    with pytest.raises(FailedPrecondition, match="no checkpoint to return to"):
-        restore_command(site.state, site.service)
+    chosen, spec = services.from_checkpoint(site.state, site.service)
+    assert ([one.copy for one in chosen.restores], checkpoints.image_of(spec)) == (
+        [site.checkpoint.number],
+        "app:1",
+    )
 
 
 def hold_briefly(site):
@@ -199,8 +194,8 @@ def test_a_failover_ends_the_restore():
     site.put(*replicas.move_record(site.state, "data", site.checkpoint.node_id, other))
     site.submit(stale)
     assert (site.service.update.state, site.checkpoint.phase) == ("paused", "kept")
-    with pytest.raises(FailedPrecondition, match="would first have to return"):
-        site.submit(restore_command(site.state, site.service))
+    with pytest.raises(FailedPrecondition, match="has moved, and its snapshot is only on node"):
+        services.from_checkpoint(site.state, site.service)
 
 
 def test_a_restore_of_unknown_outcome_keeps_tasks_off_the_volume():
@@ -318,16 +313,3 @@ def test_a_sick_node_postpones_the_copy_and_the_new_image():
     site.stop_retired()
     site.pull_images()
     site.answer("precopy")
-
-
-def test_a_copy_that_was_removed_with_the_old_volume_is_not_restored():
-    site = Forge().begin_trial().serve()
-    site.submit(
-        c.ConfigureSnapshots(settings=SnapshotSettings(repository=Repository(location="/b", password="x")))
-    )
-    (volume,) = site.state.volumes
-    site.put(Delete("volume", volume.id))  # it has moved away, and its old copy was removed
-    site.now += SECOND
-    site.put(Put(replace(volume, created_at=0)))
-    with pytest.raises(FailedPrecondition, match=r"was removed with the old copy.*swarmpy snapshot restore"):
-        site.submit(restore_command(site.state, site.service))

@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import shutil
 from contextlib import ExitStack
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -33,12 +34,9 @@ CHANGES = {
     "remove_copy",
     "put_back",
     "set_aside",
-    "adopt_old",
 }
 NAMES = ("data", "files")
-STEP = Step(
-    action="precopy", number=5, volumes=NAMES, seconds=600, threshold=100, task="new", suffix="-failed"
-)
+STEP = Step(action="precopy", number=5, volumes=NAMES, seconds=600, threshold=100, task="new", suffix="7")
 
 
 class Crash(BaseException):
@@ -81,7 +79,7 @@ class Node:
 
     async def run(self, action, **fields):
         outcome = await self.runner.run(replace(STEP, action=action, **fields))
-        return outcome.missing or outcome.refusal
+        return outcome.refusal
 
     def path(self, name):
         path = self.directory / name / "_data"
@@ -98,6 +96,16 @@ class Node:
         if self.directory:
             return {(self.path(name + suffix) / "db").read_bytes() for name in NAMES}
         return {self.storage.content[name + suffix] for name in NAMES}
+
+    async def aside(self, number=7):
+        """Return the content of the complete copies that were set aside under a number."""
+        found = set()
+        for volume in await self.find():
+            path = self.live.directory(await holds.find(self.live, volume, number), copy=True)
+            found.add(
+                Path(path, "_data/db").read_bytes() if self.directory else self.restic.directories[path]
+            )
+        return found
 
     async def request(self, _method, _path, body):
         return {"Mountpoint": self.path(body["Name"])}
@@ -138,13 +146,13 @@ async def test_the_copy_is_as_of_the_old_tasks_stop_whatever_an_earlier_leader_a
     with pytest.raises(Unavailable):
         await node.run("complete")
     assert await node.run("restore") == ""
-    assert (node.read(), node.read("-failed")) == ({b"end"}, {b"new"})
+    assert (node.read(), await node.aside()) == ({b"end"}, {b"new"})
     node.write(b"later")
     assert await node.run("restore") == ""
     assert node.read() == {b"later"}
 
 
-@pytest.mark.parametrize("calls", range(10))
+@pytest.mark.parametrize("calls", range(14))
 async def test_a_crash_in_a_restore_leaves_one_version_and_loses_neither(node, calls):
     await node.run("complete")
     node.write(b"new")
@@ -155,7 +163,7 @@ async def test_a_crash_in_a_restore_leaves_one_version_and_loses_neither(node, c
     if refusal := await node.run("restore"):
         assert (refusal, node.read()) == (UNWATCHED, {b"new"})
         assert await node.run("restore", requested=True) == ""
-    assert (node.read(), node.read("-failed")) == ({b"old"}, {b"new"})
+    assert (node.read(), await node.aside()) == ({b"old"}, {b"new"})
 
 
 async def test_an_incomplete_or_discarded_copy_is_never_put_back(node):
@@ -179,17 +187,26 @@ async def test_a_copy_needs_room_time_and_an_idle_volume(node):
     assert "in use by running container shell" in await node.run("complete")
 
 
-async def test_a_copy_that_a_snapshot_has_not_stored_stays_whole_and_its_last_pass_is_not_given_up(node):
+async def test_a_copy_that_a_snapshot_has_not_stored_is_set_aside_for_as_long_as_it_is_held(node):
     await node.run("complete", number=4)
     node.write(b"end")
     unstored = Holds(at=9, copies=tuple((name, 4) for name in NAMES))
     assert await node.run("precopy", holds=unstored) == ""
-    for volume in await node.find():
-        assert await holds.is_intact(node.live, volume, 4)
-    assert await node.run("complete", holds=unstored, seconds=1e-9) == ""
+    assert await node.run("complete", holds=unstored) == ""
     node.write(b"new")
     assert await node.run("restore") == ""
-    assert node.read() == {b"end"}
+    assert (node.read(), await node.aside(4), await node.aside()) == ({b"end"}, {b"old"}, {b"new"})
+    volume, _ = await node.find()
+    for held, left in ((replace(unstored, at=6), [4, 7]), (unstored, [4]), (Holds(at=9), [])):
+        await holds.sweep(node.live, volume, held)
+        assert await node.live.asides(volume) == left
+
+
+async def test_until_an_upgrade_is_complete_the_replaced_data_becomes_a_volume(node):
+    await node.run("complete")
+    node.write(b"new")
+    assert await node.run("restore", suffix="-failed") == ""
+    assert (node.read(), node.read("-failed")) == ({b"old"}, {b"new"})
 
 
 async def test_only_a_request_that_knows_of_a_checkpoint_can_end_its_hold(node):
@@ -199,13 +216,12 @@ async def test_only_a_request_that_knows_of_a_checkpoint_can_end_its_hold(node):
         assert not await holds.claim(node.live, volume, stale)
     assert await holds.claim(node.live, volume, Holds(at=5))
     node.write(b"new")
-    assert await node.run("restore", requested=True, stored=NAMES) == ("data",)
+    assert "no longer has the copy of volume data" in await node.run("restore")
     assert node.read() == {b"new"}
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("calls", range(7))
-async def test_a_checkpoint_of_0_8_0_is_put_back(tmp_path, calls):
+async def test_a_checkpoint_of_0_8_0_can_be_put_back(tmp_path):
     node = Node(tmp_path)
     node.write(b"old")
     for name in NAMES:
@@ -214,12 +230,9 @@ async def test_a_checkpoint_of_0_8_0_is_put_back(tmp_path, calls):
         shutil.copytree(node.path(name), tmp_path / name / "swarmpy-copy" / "_data")
         (tmp_path / name / "swarmpy-copy" / "_data" / "db").write_bytes(b"of a later snapshot")
     node.write(b"new")
-    node.restart(calls)
-    with pytest.raises(Crash):
-        await node.run("restore", requested=True)
-    node.restart()
-    assert await node.run("restore", requested=True) == ""
-    assert (node.read(), node.read("-failed")) == ({b"old"}, {b"new"})
+    for volume in await node.find():
+        await node.live.write_back(await holds.find(node.live, volume, 5))
+    assert node.read() == {b"old"}
     assert not list(tmp_path.glob("*/swarmpy-checkpoint*"))
 
 
@@ -240,4 +253,4 @@ async def test_a_mounted_volume_is_copied_out_and_in(tmp_path):
         assert (await node.run("precopy"), await node.run("complete")) == ("", "")
         node.write(b"new")
         assert await node.run("restore") == ""
-        assert (node.read(), node.read("-failed")) == ({b"old"}, {b"new"})
+        assert (node.read(), await node.aside()) == ({b"old"}, {b"new"})

@@ -36,7 +36,7 @@ from swarmpy.plan.releases.data import return_command
 from swarmpy.plan.restore import restore as restore_state
 from swarmpy.plan.settings.specs import with_routes, with_values
 from swarmpy.ports.audit import current_caller
-from swarmpy.sim.fakes.snapshots.restic import SimRestic
+from swarmpy.sim.fakes.snapshots.restic import SimLiveVolumes, SimRestic
 from tests.features.data_rollback.shop import HOMES, SERVICES, Shop, slow_commits
 from tests.features.rules import RULES
 from tests.sim.selection import sample
@@ -317,6 +317,13 @@ def test_nothing_changes_unless_the_present_data_is_kept(shop, monkeypatch):
 
     async def scenario():
         monkeypatch.setattr(shop.stage.restic, "backup", refuse)
+        await shop.roll_back()
+        release = await shop.ended()
+        shop.assert_version(b"1")
+        await shop.roll_back(snapshot=release.snapshot)  # the nodes have kept it
+        await shop.ended()
+        shop.assert_version(b"2")
+        monkeypatch.setattr(SimLiveVolumes, "update_copy", refuse)
         await shop.roll_back()
         assert "--no-snapshot" in (await shop.ended()).reason
         shop.assert_version(b"2")

@@ -8,6 +8,8 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.volumes import copies, files
 from swarmpy.adapters.volumes.engine import RESERVED_BYTES, Replacer, create_volume, volume_errors
@@ -18,18 +20,11 @@ from swarmpy.model.snapshots import DATA_DIRECTORY
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.ports import VolumeError
 
-OLD_DIRECTORY = "swarmpy-checkpoint"
-"""Beside `_data`, the files of a checkpoint that has a separate copy; see docs/design/migrations.md."""
-
 
 def _paths(volume: LocalVolume) -> tuple[Path, Path]:
     """Return the directories of the data and of the copy's files."""
     data = Path(volume.mountpoint)
-    return data, data.with_name(copies.DIRECTORY) / DATA_DIRECTORY
-
-
-def _old_copy(volume: LocalVolume) -> Path:
-    return Path(volume.mountpoint).with_name(OLD_DIRECTORY)
+    return data, copies.path_in(data.parent, volume.aside) / DATA_DIRECTORY
 
 
 def _is_replicated(data: Path) -> bool:
@@ -72,58 +67,40 @@ class DirectoryExchange:
                 raise VolumeError(f"volume {volume.name} is not mounted")
             return data.stat().st_ino
 
-    async def put_back(self, volume: LocalVolume, aside: str) -> None:
+    async def put_back(self, volume: LocalVolume, suffix: str) -> None:
         """Exchange the two directories. A mount cannot be renamed, so its files are copied out and in."""
         data, copy = _paths(volume)
-        target = await self._create_aside(volume, aside)
+        target = await self._create_aside(volume, suffix)
         with volume_errors(f"put back the copy of volume {volume.name}"):
             if not _is_replicated(data):
                 if not files.is_empty(target):
-                    raise VolumeError(f"volume {aside} exists already")
+                    raise VolumeError(f"{target} is not empty")
                 await asyncio.to_thread(files.replace_directory, copy, data, overwrite=True)
                 return
         try:
             await overwrite(str(target.resolve()), str(data))
         except Unavailable as error:  # only the volume for the replaced data has changed
             raise VolumeError(error.message) from None
-        for replace in self._replacers:
-            if await replace(volume.name, copy, True):
+        for replacer in self._replacers:
+            if await replacer(volume.name, copy, True):
                 return
         raise VolumeError(f"another file system is mounted on volume {volume.name}")
 
-    async def set_aside(self, volume: LocalVolume, aside: str) -> None:
+    async def set_aside(self, volume: LocalVolume, suffix: str) -> None:
         """Move the replaced data from where the exchange has left it."""
         data, replaced = _paths(volume)
         with volume_errors(f"keep the replaced data of volume {volume.name}"):
             if replaced.exists() and not _is_replicated(data):
-                target = await self._create_aside(volume, aside)
+                target = await self._create_aside(volume, suffix)
                 await asyncio.to_thread(files.replace_directory, replaced, target, overwrite=False)
 
-    async def _create_aside(self, volume: LocalVolume, name: str) -> Path:
+    async def _create_aside(self, volume: LocalVolume, suffix: str) -> Path:
+        if suffix.isdecimal():
+            _, path = _paths(replace(volume, aside=int(suffix)))
+            with volume_errors(f"keep the replaced data of volume {volume.name}"):
+                path.parent.mkdir(mode=0o700, exist_ok=True)
+                path.mkdir(exist_ok=True)
+            return path
         labels = {key: value for key, value in volume.labels.items() if key == NAMESPACE_LABEL}
-        return await create_volume(self._client, name, labels | {snapshots.VOLUME_LABEL: "false"}, {})
-
-    async def old_number(self, volume: LocalVolume) -> int:
-        """Return the number in the separate copy's record."""
-        with volume_errors(f"read the checkpoint of volume {volume.name}"):
-            record = await asyncio.to_thread(copies.read_record, _old_copy(volume))
-        return record.number if record else 0
-
-    async def adopt_old(self, volume: LocalVolume) -> None:
-        """Rename the directory, and then the record."""
-        old = _old_copy(volume)
-        _, copy = _paths(volume)
-        with volume_errors(f"move the checkpoint of volume {volume.name}"):
-            if old.exists():
-                copy.parent.mkdir(mode=0o700, exist_ok=True)
-                await asyncio.to_thread(files.replace_directory, old, copy, overwrite=False)
-            copies.record_path(old).replace(copies.record_path(copy.parent))
-            await asyncio.to_thread(files.sync_directory, old.parent)
-
-    async def remove_old(self, volume: LocalVolume) -> None:
-        """Delete the record, and then the directory."""
-        old = _old_copy(volume)
-        with volume_errors(f"delete the checkpoint of volume {volume.name}"):
-            copies.record_path(old).unlink(missing_ok=True)
-            if old.exists():
-                await asyncio.to_thread(shutil.rmtree, old)
+        labels[snapshots.VOLUME_LABEL] = "false"
+        return await create_volume(self._client, volume.name + suffix, labels, {})

@@ -23,8 +23,6 @@ from swarmpy.ports import EngineError, VolumeError, Volumes
 MAX_PASSES = 3
 REHEARSAL_SHARE = 2 / 3
 """The part of the time limit within which a pass must end while the old task still serves."""
-MAX_PASS_TIME = 3600.0
-"""Seconds for a last pass that must not be given up."""
 TOO_SLOW = "completing it would make held requests time out (see the route option hold-timeout)"
 
 
@@ -82,26 +80,26 @@ class StepRunner:
             return str(error)
         return ""
 
-    async def _is_unstored(self, step: Step, volume: LocalVolume) -> bool:
-        """Return whether the copy is still the way back that an earlier snapshot has to store."""
-        record = await self._live.read_record(volume)
-        if record is None or record.number >= step.number:
-            return False
-        return (volume.name, record.number) in step.holds.copies
-
     async def _precopy(self, step: Step, volumes: list[LocalVolume]) -> None:
         """Copy while the old task serves, and find out whether the rest can be done in time.
 
-        A copy that is a way back stays whole until the last pass.
+        A copy that an earlier snapshot has yet to store is set aside.
         """
+        unstored = {}
         for volume in volumes:
             record = await self._live.read_record(volume)
             if record and record.number == step.number and record.state != "copying":
                 return  # a late request from an earlier leader
-        volumes = [replace(volume, size=await self._volumes.size(volume)) for volume in volumes]
-        await self._exchange.check_room(volumes, step.threshold)
-        volumes = [volume for volume in volumes if not await self._is_unstored(step, volume)]
+            if record and record.number < step.number and (volume.name, record.number) in step.holds.copies:
+                unstored[volume.name] = record.number
+        measured = []
         for volume in volumes:
+            aside = step.number if volume.name in unstored else 0  # its copy frees no space
+            measured.append(replace(volume, size=await self._volumes.size(volume), aside=aside))
+        await self._exchange.check_room(measured, step.threshold)
+        for volume in volumes:
+            if volume.name in unstored:
+                await self._live.set_aside(volume, unstored[volume.name])
             await self._invalidate(volume, step.number)
         clock = asyncio.get_running_loop().time
         for _ in range(MAX_PASSES):
@@ -123,25 +121,16 @@ class StepRunner:
         await self._end_trial(step.number)
         self._trials[step.number] = Trial(local.assigned.service_id, await self._monitor(step.volumes))
         await self._require_idle(step)
-        seconds = step.seconds
         for volume in volumes:
-            if await self._is_unstored(step, volume):  # giving up would leave the release without any copy
-                seconds = MAX_PASS_TIME
             await self._invalidate(volume, step.number)
-        async with asyncio.timeout(seconds):
-            await self._last_pass(volumes)
+        async with asyncio.timeout(step.seconds):
+            await holds.last_pass(self._live, volumes)
         await self._require_idle(step)
         local = self._state.tasks.get(step.task)
         if local is None or local.assigned.desired >= TaskState.RUNNING:
             raise Unavailable("the new task has not waited for the copy")
         for volume in volumes:
             await self._live.write_record(volume, CopyRecord(number=step.number, state="complete"))
-
-    async def _last_pass(self, volumes: list[LocalVolume]) -> None:
-        async with self._live.freeze(volumes, (), MAX_PASS_TIME) as freeze:
-            await freeze.begin()
-            await freeze.copy()
-            await freeze.end()
 
     async def _invalidate(self, volume: LocalVolume, number: int) -> None:
         """Record that the copy is about to change. What an abandoned restore has replaced is saved first."""
@@ -150,15 +139,14 @@ class StepRunner:
             raise VolumeError("a later update has a copy already")
         was_abandoned = record is not None and record.state == "restoring" and volume.on_disk
         if record is not None and was_abandoned and await self._is_back(volume, record.suffix):
-            await self._exchange.set_aside(volume, volume.name + record.suffix)
+            await self._exchange.set_aside(volume, record.suffix)
         if record != CopyRecord(number=number, state="copying"):
             await self._live.write_record(volume, CopyRecord(number=number, state="copying"))
 
     async def _discard(self, step: Step, volumes: list[LocalVolume]) -> None:
         await self._end_trial(step.number)
         for volume in volumes:
-            if await self._exchange.old_number(volume) <= step.number:
-                await self._exchange.remove_old(volume)
+            await holds.sweep(self._live, volume, step.holds)
             record = await self._live.read_record(volume)
             if record is not None and record.number != step.number:
                 continue
@@ -173,13 +161,8 @@ class StepRunner:
     # ---- restoring
 
     async def _restore(self, step: Step, volumes: list[LocalVolume]) -> Outcome:
-        for volume in volumes:
-            if await self._exchange.old_number(volume) == step.number:
-                await self._adopt_old(step, volume)
         remaining = [volume for volume in volumes if not await self._is_back(volume, step.suffix)]
-        missing = tuple([volume.name for volume in remaining if not await self._has_copy(step, volume)])
-        if missing and set(missing) <= set(step.stored):
-            return Outcome(end=True, missing=missing)
+        missing = [volume.name for volume in remaining if not await self._has_copy(step, volume)]
         refusal = f"the node no longer has the copy of volume {missing[0]}" if missing else ""
         if len(remaining) == len(volumes):
             refusal = refusal or await self._put_back_first(step, remaining.pop(0))
@@ -193,19 +176,17 @@ class StepRunner:
         done = CopyRecord(number=step.number, state="restored", suffix=step.suffix)
         for volume in volumes:
             if await self._live.read_record(volume) != done:
-                await self._exchange.set_aside(volume, volume.name + step.suffix)
+                await self._exchange.set_aside(volume, step.suffix)
+                await self._hold_replaced(step, volume, is_complete=True)
                 await self._live.write_record(volume, done)
             await self._live.remove_copy(volume)
         return Outcome(end=True)
 
-    async def _adopt_old(self, step: Step, volume: LocalVolume) -> None:
-        pending = CopyRecord(number=step.number, state="copying")
-        if await self._live.read_record(volume) != pending:
-            if not await holds.claim(self._live, volume, step.holds):
-                raise Unavailable(f"volume {volume.name} cannot go back yet: {holds.HELD}")
-            await self._live.remove_copy(volume)
-            await self._live.write_record(volume, pending)
-        await self._exchange.adopt_old(volume)
+    async def _hold_replaced(self, step: Step, volume: LocalVolume, *, is_complete: bool) -> None:
+        """Record the replaced data as a copy, which no cleanup removes while it is incomplete."""
+        if step.suffix.isdecimal():
+            record = CopyRecord(number=int(step.suffix), state="complete" if is_complete else "copying")
+            await self._live.write_record(replace(volume, aside=record.number), record)
 
     async def _has_copy(self, step: Step, volume: LocalVolume) -> bool:
         record = await self._live.read_record(volume)
@@ -234,9 +215,10 @@ class StepRunner:
     async def _put_back(self, step: Step, volume: LocalVolume) -> None:
         replaced = await self._exchange.identity(volume)
         intent = CopyRecord(number=step.number, state="restoring", suffix=step.suffix, replaced=replaced)
+        await self._hold_replaced(step, volume, is_complete=False)
         await self._live.write_record(volume, intent)
         await self._require_idle(step)
-        await self._exchange.put_back(volume, volume.name + step.suffix)
+        await self._exchange.put_back(volume, step.suffix)
 
     async def _is_back(self, volume: LocalVolume, suffix: str) -> bool:
         """Return whether the restore with this suffix has replaced the volume's data."""

@@ -9,6 +9,7 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Checkpoint, CheckpointPhase, Service, Task, Volume, VolumeHold
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.orchestrator.failures import MAX_STABLE, open_failures
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
 from swarmpy.plan.orchestrator.update_failures import fail_update
@@ -16,7 +17,7 @@ from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.volume_lifecycle.holds import end_hold
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.plan.volumes.checkpoints import image_of
-from swarmpy.plan.volumes.mounts import node_name, tasks_using
+from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -83,8 +84,6 @@ def _advance_pending(
         return [enter(now, checkpoint, "discarding")]
     if (needed.node_id, needed.volumes) != (checkpoint.node_id, checkpoint.volumes):
         return [enter(now, checkpoint, "discarding"), Put(needed, "the service's volumes have changed")]
-    if storing.is_needed_earlier(state, checkpoint):
-        return skip(now, checkpoint, "the copy from before a failed release is not stored yet")
     waiting = waiting_tasks(state, service)
     if any(task.node_id != checkpoint.node_id and not task.only_pulls for task in waiting):
         return skip(now, checkpoint, "its task starts on another node")
@@ -100,40 +99,36 @@ def _advance_trial(
 ) -> list[Change]:
     if service is None:
         return conclude(now, state, checkpoint, "kept", "the service was removed")
-    if reason := checkpoint.reason or restore_obstacle(state, checkpoint, service):
+    if reason := checkpoint.reason or _restore_obstacle(state, checkpoint, service):
         return conclude(now, state, checkpoint, "kept", reason)
     if scope.is_turned_off(service):
         return conclude(now, state, checkpoint, "discarding")
     if checkpoint.failure or image_of(service.spec) == checkpoint.image or waiting_tasks(state, service):
-        return begin_restore(now, state, checkpoint, requested=False)
+        return _begin_restore(now, state, checkpoint)
     if _needs_room(state, checkpoint):
         return conclude(now, state, checkpoint, "discarding")
     return []
 
 
-def restore_obstacle(state: ClusterState, checkpoint: Checkpoint, service: Service) -> str:
+def _restore_obstacle(state: ClusterState, checkpoint: Checkpoint, service: Service) -> str:
     """Return why the copies cannot take the place of the service's data now, or ""."""
-    own = {volume.name: volume for volume in scope.own_volumes(state, service)}
-    for name in checkpoint.volumes:
-        volume = own.get(name)
-        if volume is None:
-            return f"volume {name} is no longer used by this service's one task alone"
-        if volume.node_id != checkpoint.node_id:
-            holder = node_name(state, checkpoint.node_id)
-            return f"the copy is on node {holder}, and volume {name} would first have to return there"
-        if volume.created_at > checkpoint.created_at:
-            return f"the copy was removed with the old copy of volume {name} on node {volume.node_name}"
+    own = {(volume.name, volume.node_id): volume for volume in scope.own_volumes(state, service)}
+    for key in checkpoint.keys:
+        if (volume := own.get(key)) is None:
+            return f"volume {key[0]} has moved, or is no longer this service's alone"
         if volume.hold is not None:
-            return f"volume {name} is held for {volume.hold.reason or 'another operation'}"
+            return f"volume {key[0]} is held for {volume.hold.reason or 'another operation'}"
     return ""
 
 
-def begin_restore(now: int, state: ClusterState, checkpoint: Checkpoint, *, requested: bool) -> list[Change]:
-    """Hold the volumes, which stops their tasks. There must be no `restore_obstacle`."""
+def _begin_restore(now: int, state: ClusterState, checkpoint: Checkpoint) -> list[Change]:
+    """Hold the volumes, which stops their tasks."""
     hold = VolumeHold(checkpoint.id, now + HOLD_TIME, "the return to its checkpoint")
-    suffix = f"-failed-{datetime.fromtimestamp(now // SECOND, UTC):%Y%m%d-%H%M%S}"
+    suffix = str(now)
+    if not gate_is_open(state):
+        suffix = f"-failed-{datetime.fromtimestamp(now // SECOND, UTC):%Y%m%d-%H%M%S}"
     held = [Put(replace(volume, hold=hold), "it is put back") for volume in _records(state, checkpoint)]
-    return [*held, enter(now, replace(checkpoint, requested=requested, suffix=suffix), "restoring")]
+    return [*held, enter(now, replace(checkpoint, suffix=suffix), "restoring")]
 
 
 def held_volumes(state: ClusterState, checkpoint: Checkpoint) -> list[Volume]:
@@ -158,10 +153,12 @@ def conclude(
     """End a trial or a restore: release the volumes, and take the failure action that has waited."""
     changes = [end_hold(volume, "was released") for volume in held_volumes(state, checkpoint)]
     changes.append(enter(now, replace(checkpoint, failure="", failed_version=0), phase, reason))
+    is_restored = phase == "restored"
+    if is_restored:
+        changes += storing.after_restore(now, state, checkpoint)
     service = state.service_named(checkpoint.service)
     if service is None:
         return changes
-    is_restored = phase == "restored"
     if checkpoint.failure and checkpoint.failed_version == service.spec_version:
         draft = state.with_changes(changes, at=now)
         changes += fail_update(now, draft, service, checkpoint.failure, restored=is_restored).changes

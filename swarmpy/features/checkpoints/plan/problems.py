@@ -24,10 +24,9 @@ def checkpoint_problems(facts: Facts) -> Iterator[Problem]:
 def _problem(facts: Facts, checkpoint: Checkpoint, service: Service) -> Problem | None:
     detail = checkpoints.describe(facts.state, checkpoint)
     occurred_at = 0
-    if checkpoint.phase == "restored" and not checkpoint.requested:
-        names = " ".join(name + checkpoint.suffix for name in checkpoint.volumes)
+    if checkpoint.phase == "restored":
         label = "Data put back after a failed update"
-        fix = f"once you need nothing that the failed version wrote, run 'swarmpy volume rm --force {names}'"
+        fix = "deploy a version that works"
         occurred_at = checkpoint.since
     elif checkpoint.phase == "skipped":
         label = "Updated without a checkpoint"

@@ -2,6 +2,7 @@
 
 from operator import attrgetter
 
+from swarmpy.features.stacks.plan.releases import coverage
 from swarmpy.model import ids
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.checkpoints import LABEL
@@ -45,8 +46,9 @@ def begin(now: int, state: ClusterState, service: Service, spec: str) -> Checkpo
     if is_turned_off(service) or image_of(wanted.spec) == image_of(spec):
         return None
     volumes = own_volumes(state, wanted)
-    if not volumes:
-        return None
+    keys = {(item.name, item.node_id) for item in volumes}
+    if not volumes or not keys.issuperset(coverage.of_service(state, wanted)):
+        return None  # a return brings back all of the service's data or nothing
     number = max([now, *(item.number + 1 for item in state.checkpoints)])
     return Checkpoint(
         id=ids.derive_id("checkpoint", service.id, number),

@@ -21,7 +21,6 @@ from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.saved import Key, short_time
 from swarmpy.plan.volumes.waits import listed
-from swarmpy.state.changes import Delete
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -92,7 +91,7 @@ def choose_volumes(
     present = coverage.of_stack(state, stack, entries.keys())
     present |= {key: dataclasses.replace(present[key], has_project=True) for key in checkouts}
     scope = moment.manifest.scope
-    is_undo = scope is not None and (scope.reason, scope.stack) == ("replaced", stack)
+    is_undo = scope is not None and scope.reason == "replaced" and bool(scope.release)
     reason = coverage.obstacle(state, present, entries.keys(), moment.taken_at, is_undo=is_undo)
     if reason and not named:
         text = (
@@ -154,16 +153,6 @@ def _check_node(state: ClusterState, name: str, node_id: str) -> None:
         )
     if not is_active(node):
         raise FailedPrecondition(f"{where}, where no task could start again: set the node to active first")
-
-
-def without_checkpoints(state: ClusterState, chosen: Choice) -> ClusterState:
-    """Return the state without the checkpoints of the volumes that go back, so that no step advises one.
-
-    Restoring it afterwards would leave the stack with volumes of different times.
-    """
-    names = {one.name for one in chosen.restores}
-    outdated = [Delete("checkpoint", one.id) for one in state.checkpoints if names.intersection(one.volumes)]
-    return state.with_changes(outdated) if outdated else state
 
 
 def with_stopped_jobs(

@@ -4,7 +4,7 @@ from itertools import pairwise
 
 from swarmpy.features.stacks.plan.releases import undo
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.objects import Release
+from swarmpy.model.objects import Release, Service
 from swarmpy.plan.releases import data, history
 from swarmpy.state.cluster_state import ClusterState
 
@@ -33,6 +33,21 @@ def last_change(now: int, state: ClusterState, stack: str) -> Release:
     later = [item for item in changes if item.number > last.number and not item.data]
     if later and any(item.state == "succeeded" for item in (last, *later)):
         raise InDoubtError(f"release {later[-1].number} ran no job and no new image, so it needs no --data")
+    return _recent(now, state, last)
+
+
+def last_image(now: int, state: ClusterState, service: Service) -> Release:
+    """Like `last_change`, for the last release that gave the service a new image."""
+    for release in reversed(history.releases_of(state, history.stack_of(service))):
+        if release.has_replaced_data:
+            raise InDoubtError(f"release {release.number} has returned to a snapshot already")
+        own = ((old, new) for old, new in data.changes(state, release) if new.name == service.name)
+        if any(old and old.image != new.image for old, new in own) and data.has_run(state, release):
+            return _recent(now, state, release)
+    raise InDoubtError(f"service {service.name} has no checkpoint, and no release has changed its image")
+
+
+def _recent(now: int, state: ClusterState, last: Release) -> Release:
     first = undo.first_failure(state, last)
     if now - first.created_at > undo.MAX_DEFAULT_AGE:
         raise InDoubtError(f"release {first.number} is over a day old")

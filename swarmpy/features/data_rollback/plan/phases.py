@@ -4,18 +4,19 @@ No volume changes before `replacing`. From then on the services stay halted unti
 or has its earlier data again.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from urllib.parse import quote
 
 from msgspec.structs import replace
 
 from swarmpy.features.data_rollback.plan import creation
-from swarmpy.features.stacks.plan.releases import execution
+from swarmpy.features.snapshots.plan import uploads
+from swarmpy.features.stacks.plan.releases import execution, steps
 from swarmpy.features.stacks.plan.releases.ledger import MAX_REASON_LENGTH, Ledger
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AdvanceData, Result
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
-from swarmpy.model.objects import Release, ReleaseData, VolumeRestore
+from swarmpy.model.objects import Release, ReleaseData, SnapshotScope, VolumeRestore
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
 from swarmpy.plan.diagnostics.release_outcome import Verdict
 from swarmpy.plan.problem_types import Facts, Problem
@@ -76,17 +77,43 @@ def _advance(
         ledger.apply(creation.kept_volumes(state, command.data))
         if release.snapshot is not None and command.data.kept:
             release = replace(release, snapshot=command.data.kept[0].id)
+        ledger.apply(outdated_checkpoints(now, state, command.data.volumes))
         execution.apply_steps(ledger, replace(release, applied_at=now), admit, at_least=0)
     else:
         ledger.put(release)
     if command.data.phase == "stopping":
         ledger.apply(_halts(state, release, command.data))
+    if stored.data and not stored.data.kept and (local := [one for one in command.data.kept if one.copy]):
+        run = uploads.of_copies(
+            state, local[0].id, scope_of(release, local), local[0].copy, local[0].taken_at
+        )
+        ledger.apply([Put(run, "replaced data stays on its node")])
     return ledger.changes, Result(id=release.id)
 
 
+def scope_of(release: Release, restores: Iterable[VolumeRestore]) -> SnapshotScope:
+    """Return the scope of the snapshot that keeps what a release replaces. One service's names no stack."""
+    return SnapshotScope(
+        reason="replaced",
+        stack="" if release.returns_one_service else release.stack,
+        release=0 if release.is_standalone else release.number,
+        volumes=tuple((one.name, one.target) for one in restores),
+    )
+
+
+def outdated_checkpoints(now: int, state: ClusterState, restores: Iterable[VolumeRestore]) -> Iterator[Put]:
+    """End the checkpoints of volumes that go back. Restoring one afterwards would mix two times."""
+    names = {one.name for one in restores}
+    for checkpoint in state.checkpoints:
+        if checkpoint.has_copy and names.intersection(checkpoint.volumes):
+            yield Put(replace(checkpoint, phase="discarding", since=now, reason=""), "its data has gone back")
+
+
 def _halts(state: ClusterState, release: Release, data: ReleaseData) -> Iterator[Put]:
-    """Halt the stack, and the other services that use its volumes. Raises ClusterError."""
+    """Halt the stack or the service, and the other services that use its volumes. Raises ClusterError."""
     names = history.service_names(state, release.stack)
+    if release.returns_one_service:
+        names = {step.service_name for step in steps.decode(release.steps)}
     for restore in data.volumes:
         if (record := record_of(state, restore.name, restore.target)) is not None:
             if record.moved_to or is_moving(record) or is_restoring(record):

@@ -112,7 +112,8 @@ def _release_text(release: Release) -> str:
 
 def _releases(old: ClusterState, new: ClusterState) -> Iterator[Event]:
     for before, release in _changed(old.releases, new.releases):
-        if release.source != "existing" and not (before and before.state == release.state):
+        is_known = before and before.state == release.state
+        if release.source != "existing" and not (is_known or release.is_standalone):
             event = of_release(new, release)
             if _is_automatic_rollback(new, release):
                 event = replace(event, details=_details(f"automatic: {release.message}", release.reason))

@@ -46,6 +46,7 @@ class SnapshotHandlers(AgentPart):
             handle(ss.BINDS, lambda channel, params: self._streams().binds(channel, params)),
             handle(ss.CLEAN, lambda channel, params: self._streams().clean(channel, params)),
             handle(ss.RELEASE, lambda channel, params: self._streams().release(channel, params)),
+            handle(ss.KEEP, lambda channel, params: self._streams().keep(channel, params)),
             handle(ss.LOCKS, lambda channel, params: self._streams().locks(channel, params)),
             with_cluster_errors(handle(vs.RESTORE, self._restore_volume)),
             with_cluster_errors(handle(vs.WRITE_BACK, self._write_back)),

@@ -1,9 +1,14 @@
 """A node's checks of the records that hold its local copies; see plan/releases/local_copies.py."""
 
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
 from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
 from swarmpy.model.streams.snapshots import CopyRecord, Holds
 from swarmpy.model.streams.volumes import LocalVolume
 
+MAX_PASS_TIME = 3600.0
 HELD = "its local copy is the way back from an earlier release, and is not stored yet"
 GONE = "its local copy was replaced, or removed because the disk was full"
 
@@ -22,3 +27,26 @@ async def claim(live: LiveVolumes, volume: LocalVolume, holds: Holds, own: int =
 async def is_intact(live: LiveVolumes, volume: LocalVolume, number: int) -> bool:
     """Return whether the copy is the complete one with this number. Any change first alters the record."""
     return await live.read_record(volume) == CopyRecord(number=number, state="complete")
+
+
+async def find(live: LiveVolumes, volume: LocalVolume, number: int) -> LocalVolume | None:
+    """Return the volume with its complete copy of this number selected, or None if it has none."""
+    if not await is_intact(live, volume, number) and number in await live.asides(volume):
+        volume = replace(volume, aside=number)
+    return volume if await is_intact(live, volume, number) else None
+
+
+async def sweep(live: LiveVolumes, volume: LocalVolume, holds: Holds) -> None:
+    """Remove the volume's copies that were set aside, and that are no longer held."""
+    for number in await live.asides(volume):
+        if holds.has_ended(volume.name, CopyRecord(number=number, state="complete")):
+            await live.forget_record(replace(volume, aside=number))
+            await live.remove_copy(replace(volume, aside=number))
+
+
+async def last_pass(live: LiveVolumes, volumes: Sequence[LocalVolume]) -> None:
+    """Make the copies of volumes that no container uses exact."""
+    async with live.freeze(volumes, (), MAX_PASS_TIME) as freeze:
+        await freeze.begin()
+        await freeze.copy()
+        await freeze.end()

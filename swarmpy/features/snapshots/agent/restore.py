@@ -10,12 +10,10 @@ from swarmpy.agent.volumes import check_target, commit
 from swarmpy.features.snapshots.agent import holds
 from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
-from swarmpy.model import decoding
 from swarmpy.model.calls import DONE
-from swarmpy.model.errors import FailedPrecondition, Unavailable
+from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.snapshots import DATA_DIRECTORY, is_path
 from swarmpy.model.storage import bound_path
-from swarmpy.model.streams.snapshots import CopyRecord, Holds
 from swarmpy.model.streams.volumes import RESTORE, ImportParams, LocalVolume, RestoreParams, WriteBackParams
 from swarmpy.ports import Channel, StagedVolume, VolumeError, Volumes
 
@@ -53,31 +51,10 @@ async def restore_volume(
             filling.result()
         except ResticError as error:
             raise FailedPrecondition(str(error)) from None
-        if params.as_copy:
-            await _commit_copy(volumes, live, channel, directory, params)
-        elif folder:
+        if folder:
             await _commit_bind(live, channel, directory, target, folder)
         else:
             await commit(volumes, channel, staged, target)
-
-
-async def _commit_copy(
-    volumes: Volumes, live: LiveVolumes, channel: Channel, staged: str, params: RestoreParams
-) -> None:
-    """Hold the staged files as the volume's copy, unless another request has done that."""
-    await channel.send({"staged": True})
-    current = decoding.convert((await channel.recv()).get("holds"), Holds)
-    async with live.locks.held([params.target.name]):
-        for volume in await volumes.find(params.target.name):
-            record = await live.read_record(volume)
-            if record is not None and record.number == params.as_copy and record.state != "copying":
-                continue
-            if not await holds.claim(live, volume, current, params.as_copy):
-                raise Unavailable(f"volume {volume.name} cannot go back yet: {holds.HELD}")
-            async with live.reserving([volume]):
-                await live.adopt_copy(volume, staged)
-                await live.write_record(volume, CopyRecord(number=params.as_copy, state="complete"))
-    await channel.send(RESTORE.encode_reply(DONE))
 
 
 async def _folder_of(volumes: Volumes, target: ImportParams) -> str:
@@ -133,9 +110,9 @@ async def _held_copy(
             if found and bound_path(found[0].options):
                 found = [await stack.enter_async_context(live.binds.bound(found[0]))]
         await stack.enter_async_context(live.reserving(found))
-        if not found or not await holds.is_intact(live, found[0], params.copy):
+        if not found or (volume := await holds.find(live, found[0], params.copy)) is None:
             raise FailedPrecondition(f"volume {name} cannot go back: {holds.GONE}")
-        yield found[0]
+        yield volume
 
 
 async def _report_size(channel: Channel, staged: StagedVolume, until: asyncio.Task[None]) -> None:

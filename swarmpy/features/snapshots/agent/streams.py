@@ -43,7 +43,7 @@ from swarmpy.model.snapshots import (
 from swarmpy.model.specs import SECOND
 from swarmpy.model.storage import MAX_BIND_BYTES, bound_path
 from swarmpy.model.streams import snapshots as ss
-from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.model.streams.volumes import LocalVolume, check_access
 from swarmpy.ports import Body, Channel, EngineError, VolumeError, Volumes
 
 logger = logging.getLogger(__name__)
@@ -98,6 +98,10 @@ class SnapshotStreams:
         """Serve `RELEASE`."""
         await _serve(ss.RELEASE, channel, lambda _: self._release(params))
 
+    async def keep(self, channel: Channel, params: ss.KeepParams) -> None:
+        """Serve `KEEP`."""
+        await _serve(ss.KEEP, channel, lambda _: self._keep(params))
+
     async def binds(self, channel: Channel, params: ss.BindsParams) -> None:
         """Serve `BINDS`."""
         await _serve(ss.BINDS, channel, lambda _: self._binds(params))
@@ -134,6 +138,8 @@ class SnapshotStreams:
         keep = {*params.keep, *(name for name, _ in params.holds.copies)}
         for volume in await self._volumes.find():
             may_have_copy = volume.on_disk or bound_path(volume.options)
+            if may_have_copy:
+                await holds.sweep(self._live, volume, params.holds)
             if may_have_copy and (volume.name not in keep or await self._live.read_record(volume)):
                 async with self._live.locks.held([volume.name]):
                     if await holds.claim(self._live, volume, params.holds) and volume.name not in keep:
@@ -145,7 +151,25 @@ class SnapshotStreams:
         async with self._live.locks.held(params.volumes), self._found(params.volumes, {}) as volumes:
             for volume in volumes:
                 await holds.claim(self._live, volume, params.holds)
+                await holds.sweep(self._live, volume, params.holds)
         return DONE
+
+    async def _keep(self, params: ss.KeepParams) -> ss.KeepReply:
+        failed: dict[str, str] = {}
+        async with self._live.locks.held(params.volumes), self._found(params.volumes, failed) as found:
+            if failed:
+                raise VolumeError(min(failed.values()))
+            volumes = [replace(one, aside=params.number) for one in found]
+            async with self._live.reserving(volumes):
+                for volume in volumes:
+                    check_access(volume)
+                    await self._live.update_copy(volume, lambda _: None)
+                await holds.last_pass(self._live, volumes)
+                for volume in volumes:
+                    await self._live.write_record(
+                        volume, ss.CopyRecord(number=params.number, state="complete")
+                    )
+        return ss.KeepReply([one.name for one in found])
 
     @asynccontextmanager
     async def _found(
@@ -344,14 +368,17 @@ class _Save:
         outcomes = []
         for volume in volumes:
             self._methods[volume.name] = ss.FREEZE
-            is_intact = partial(holds.is_intact, self._live, volume, self._params.from_copy)
+            held = await holds.find(self._live, volume, self._params.from_copy)
             try:
                 async with self._live.uploading(volume):
-                    outcome = await self._upload(volume) if await is_intact() else None
+                    outcome = await self._upload(held) if held else None
             except VolumeError as error:
                 outcome = ss.Outcome(name=volume.name, method=ss.FREEZE, error=str(error))
-            if outcome is None or not await is_intact():
+            after = await holds.find(self._live, volume, self._params.from_copy)
+            if outcome is None or after is None:
                 outcome = ss.Outcome(name=volume.name, error=holds.GONE, gone=True)
+            elif after != held:
+                outcome = ss.Outcome(name=volume.name, error="its local copy was set aside meanwhile")
             outcomes.append(outcome)
         return outcomes
 

@@ -134,7 +134,7 @@ class SnapshotsApi:
         found: list[ResticSnapshot] = []
         problem = ""
         is_readable = True
-        if state.cluster is None or not repositories(state):
+        if state.cluster is None or not (repositories(state) or state.snapshots):
             raise HttpError(404, NOT_CONFIGURED)
         for repository in repositories(state):
             try:
@@ -145,7 +145,7 @@ class SnapshotsApi:
             except ResticError as error:
                 problem = str(error)
                 is_readable = False
-        gone = erased_ids(found) | (set() if problem else await self._lost(state, found))
+        gone = erased_ids(found) | (set() if problem or not found else await self._lost(state, found))
         now = self._context.clock.now()
         stack = request.match_info.get("name", "")
         access = Access(state, restricted_user())
@@ -162,7 +162,7 @@ class SnapshotsApi:
     async def _lost(self, state: ClusterState, found: list[ResticSnapshot]) -> set[str]:
         """Return the short IDs of the listed restic snapshots that no node of the built-in repository has."""
         (repository, *others), cluster_id = repositories(state), require_cluster(state).id
-        if others or not repository.is_built_in or not found:
+        if others or not repository.is_built_in:
             return set()
         try:
             volumes = await VolumeRepositories.find(self._restic(), repository, cluster_id)

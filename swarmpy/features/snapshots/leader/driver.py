@@ -94,8 +94,14 @@ class SnapshotDriver:
         waits = []
         for run in uploads.waiting(state):
             wait = (uploads.due_at(run) - now) / SECOND
-            if wait <= 0 or run.ended_at > now:
-                await _outlasting_errors(self._record(uploads.retried(now, run)))
+            retried = uploads.retried(now, run)
+            if not retried.local_keys:
+                await _outlasting_errors(self._record(retried))
+                await release_copies(self._leader.open_stream, self._leader.state, run)
+            elif not uploads.can_be_stored(state, run):
+                wait = CLOCK_INTERVAL
+            elif wait <= 0 or run.ended_at > now:
+                await _outlasting_errors(self._record(retried))
             waits.append(min(max(wait, RETRY_INTERVAL), CLOCK_INTERVAL))
         return min(waits, default=None)
 

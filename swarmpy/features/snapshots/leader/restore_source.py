@@ -69,12 +69,10 @@ async def staged(
     restore: VolumeRestore,
     target: ImportParams,
     report: Callable[[int], Awaitable[None]] | None = None,
-    *,
-    as_copy: int = 0,
 ) -> AsyncIterator[Stream]:
     """Have the node read the snapshot into staging space, and yield the stream that awaits `commit`.
 
-    `report` gets the bytes that were read. With `as_copy`, the stream awaits `holds`. Raises ClusterError.
+    `report` gets the bytes that were read. Raises ClusterError.
     """
     if restore.empties:
         async with open_import(leader.open_stream, node, target) as archive:
@@ -90,7 +88,7 @@ async def staged(
         return
     async with AsyncExitStack() as streams:
         async with readable(leader.open_stream, restic.gateway, leader.state, node, restore) as source:
-            params = RestoreParams(repository=source[0], snapshot=source[1], target=target, as_copy=as_copy)
+            params = RestoreParams(repository=source[0], snapshot=source[1], target=target)
             stream = await streams.enter_async_context(open_call(leader.open_stream, node, RESTORE, params))
             await expect(stream, "ready")
             message: Body = {"bytes": 0}

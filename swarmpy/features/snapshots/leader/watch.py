@@ -16,7 +16,7 @@ lazy from swarmpy.features.snapshots.port.restic import Restic
 
 def _has_work(state: ClusterState) -> bool:
     if state.cluster is None or (settings := state.cluster.snapshots) is None:
-        return False
+        return bool(state.snapshots)
     if state.volumes or state.bind_sources or state.snapshots or not settings.repository.is_built_in:
         return True
     mounts = (mount for service in state.services for mount in service.view.task_template.container.mounts)

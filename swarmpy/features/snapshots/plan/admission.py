@@ -106,8 +106,11 @@ def _configure(now: int, state: ClusterState, settings: SnapshotSettings | None)
         cluster = replace(cluster, built_in=replace(built_in, retired_at=retired_at))
     changes: list[Change] = [Put(replace(cluster, snapshots=settings), "snapshot settings")]
     if settings is None or old is None or old.repository.location != settings.repository.location:
-        others = (item for item in state.snapshots if settings is None or not item.local_keys)
-        changes += [Delete("snapshot", item.id, "another repository") for item in others]
+        for item in state.snapshots:
+            if not item.local_keys or (settings is None and not item.is_of_replaced_data):
+                changes.append(Delete("snapshot", item.id, "another repository"))
+            elif settings is None:
+                changes.append(Put(replace(item, state="failed", retention=""), "it stays on its node"))
     return changes
 
 

@@ -112,7 +112,9 @@ class Access:
         return self.allows(entry.name, entry.stack, entry.taken_at)
 
     def allows_entry(self, entry: SavedVolume) -> bool:
-        """Like `allows`."""
+        """Like `allows`. A local copy is removed with its volume, so it is never another's."""
+        if entry.copy:
+            return self.user is None or self.owns(entry.name)
         return self.allows(entry.name, entry.stack or "", entry.taken_at)
 
     def may_roll_back(self, stack: str, name: str) -> bool:
@@ -125,12 +127,9 @@ class Access:
         return True
 
     def check(self, manifests: Iterable[Manifest], restores: Iterable[VolumeRestore]) -> None:
-        """Raise PermissionDenied unless the entries that the restores read are allowed.
-
-        A local copy is removed with its volume, so it is never another's.
-        """
+        """Raise PermissionDenied unless the entries that the restores read are allowed."""
         read = {(one.name, one.snapshot) for one in restores}
-        for entry in (one for manifest in manifests for one in manifest.volumes if not one.copy):
+        for entry in (one for manifest in manifests for one in manifest.volumes):
             if (entry.name, entry.restic_id) in read and not self.allows_entry(entry):
                 raise PermissionDenied(f"volume {entry.name} cannot go back. {OTHERS_DATA}")
 

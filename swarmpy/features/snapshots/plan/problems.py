@@ -75,20 +75,21 @@ def lost_copies(facts: Facts) -> Iterator[Problem]:
     for run in facts.state.snapshots:
         is_recent = facts.now < run.updated_at + EVENT_LIFETIME
         if run.local_keys:
+            occasion = "of replaced data" if run.is_of_replaced_data else "before a release"
             if run.errors and facts.wall > run.copied_at + UPLOAD_GRACE:
                 yield Problem(
                     kind="snapshot",
                     subject=f"{run.id}/local",
                     name=listed({name for name, _ in run.local_keys}),
                     severity="warning",
-                    label="Snapshot before a release not stored",
+                    label=f"Snapshot {occasion} not stored",
                     detail="; ".join(run.errors)[:MAX_DETAIL_LENGTH],
                     fix="remove the cause, and run 'swarmpy snapshot create'. A rollback can use the node's "
                     "local copy, which stays for a week or until the next release",
                     link="volumes",
                     delay=0,
                 )
-        elif run.scope and run.copied_at and run.state == "failed" and is_recent:
+        elif run.precedes_release and run.copied_at and run.state == "failed" and is_recent:
             yield Problem(
                 kind="snapshot",
                 subject=run.id,

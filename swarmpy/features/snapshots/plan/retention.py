@@ -66,7 +66,8 @@ def expired(now: int, stored: Sequence[ResticSnapshot], policy: Mapping[str, int
     """
     classes = defaultdict[tuple[str, ...], list[ResticSnapshot]](list)
     for item in _manifests(stored):
-        classes[*item.values("reason"), *item.values("stack"), *item.values("by")].append(item)
+        subject = item.values("stack") or item.values("of")
+        classes[*item.values("reason"), *subject, *item.values("by")].append(item)
     whole = classes.pop((), [])
     kept = set(_kept_by(policy, whole) if policy else whole)
     for (reason, *_), items in classes.items():

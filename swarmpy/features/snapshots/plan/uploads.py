@@ -1,4 +1,4 @@
-"""The upload of the local copies from before a release: what came of an attempt, and when the next is due.
+"""The upload of a snapshot's local copies: what came of an attempt, and when the next is due.
 
 While no attempt runs, the snapshot has ended, so that it delays nothing. Its `local` entries stay a way back.
 """
@@ -7,12 +7,14 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from swarmpy.features.snapshots.plan.exclusion import excluded_names
 from swarmpy.features.snapshots.plan.manifest import Results
+from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.plan.scopes import mounts_of
 from swarmpy.features.snapshots.plan.selection import Selection
 from swarmpy.model.ids import derive_id
 from swarmpy.model.labels.snapshots import is_excluded
-from swarmpy.model.objects import Snapshot, VolumeSnapshot
+from swarmpy.model.objects import Snapshot, SnapshotScope, VolumeSnapshot
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import Outcome
 from swarmpy.model.streams.volumes import LocalVolume
@@ -24,6 +26,31 @@ LIFETIME = 7 * DAY
 """How long a copy that cannot be stored is held. The stored snapshot would last as long."""
 MIN_DELAY, MAX_DELAY = 10 * SECOND, HOUR
 """The bounds of the wait for the next attempt, which is half of the copy's age."""
+
+
+def of_copies(state: ClusterState, key: str, scope: SnapshotScope, number: int, taken_at: int) -> Snapshot:
+    """Return a snapshot whose copies the nodes already hold under `number`. It is stored if it can be."""
+    entries = (
+        VolumeSnapshot(name=one, node_id=node, taken_at=taken_at, local=True) for one, node in scope.volumes
+    )
+    run = Snapshot(
+        id=key,
+        scope=scope,
+        requested_at=taken_at,
+        started_at=taken_at,
+        copied_at=taken_at,
+        copy=number,
+        volumes=tuple(entries),
+    )
+    return run if can_be_stored(state, run) else replace(run, state="failed", ended_at=taken_at)
+
+
+def can_be_stored(state: ClusterState, run: Snapshot) -> bool:
+    """Return whether snapshots are turned on and, for replaced data, do not exclude it."""
+    if (settings := settings_of(state)) is None:
+        return False
+    names = {name for name, _ in run.keys if run.is_of_replaced_data}
+    return not excluded_names(state, names, settings.exclude, is_replaced=True)
 
 
 def status_of(key: Key, outcome: Outcome, instant: int) -> VolumeSnapshot:

@@ -160,8 +160,11 @@ class LiveVolumes(Protocol):
     async def forget_record(self, volume: LocalVolume) -> None:
         """Delete the record, durably. This works on a full disk."""
 
-    async def adopt_copy(self, volume: LocalVolume, staged: str) -> None:
-        """Make the staging directory `staged` the volume's copy."""
+    async def set_aside(self, volume: LocalVolume, number: int) -> None:
+        """Make room for a new copy. The present one and its record become those of `LocalVolume.aside`."""
+
+    async def asides(self, volume: LocalVolume) -> list[int]:
+        """Return the numbers of the volume's copies that were set aside."""
 
     async def write_back(self, volume: LocalVolume) -> None:
         """Give the volume the files of its copy, in place, which needs no space for a third one.

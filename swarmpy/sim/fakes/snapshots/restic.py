@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
+from msgspec.structs import replace
+
 from swarmpy.features.snapshots.port.live_volumes import CopyLocks, Writer
 from swarmpy.features.snapshots.port.restic import ResticError, Saved, StoredFile
 from swarmpy.features.snapshots.port.store import Control
@@ -168,6 +170,10 @@ async def _copy(content: bytes, target: dict[str, bytes], key: str) -> None:
     target[key] = content
 
 
+def _copy_name(volume: LocalVolume) -> str:
+    return f"{volume.name}@{volume.aside}" if volume.aside else volume.name
+
+
 class SimBinds:
     """Implements `Binds` for the folders in `storage`. No volume is bound to one."""
 
@@ -235,7 +241,7 @@ class SimLiveVolumes:
 
     def directory(self, volume: LocalVolume, *, copy: bool) -> str:
         """Return the path of the copy."""
-        return f"/{self._machine}/{volume.name}"
+        return f"/{self._machine}/{_copy_name(volume)}"
 
     def reserving(self, _volumes: Sequence[LocalVolume]) -> AbstractAsyncContextManager[None]:
         """Do nothing: copies take no space."""
@@ -260,20 +266,27 @@ class SimLiveVolumes:
 
     async def read_record(self, volume: LocalVolume) -> CopyRecord | None:
         """See `LiveVolumes.read_record`."""
-        return self._storage.holds.get(volume.name)
+        return self._storage.holds.get(_copy_name(volume))
 
     async def write_record(self, volume: LocalVolume, record: CopyRecord) -> None:
         """See `LiveVolumes.write_record`."""
         await asyncio.sleep(LATENCY)
-        self._storage.holds[volume.name] = record
+        self._storage.holds[_copy_name(volume)] = record
 
     async def forget_record(self, volume: LocalVolume) -> None:
         """See `LiveVolumes.forget_record`."""
-        self._storage.holds.pop(volume.name, None)
+        self._storage.holds.pop(_copy_name(volume), None)
 
-    async def adopt_copy(self, volume: LocalVolume, staged: str) -> None:
-        """See `LiveVolumes.adopt_copy`."""
-        self._copies[self.directory(volume, copy=True)] = self._storage.staged(staged)
+    async def set_aside(self, volume: LocalVolume, number: int) -> None:
+        """See `LiveVolumes.set_aside`."""
+        aside = replace(volume, aside=number)
+        self._storage.holds[_copy_name(aside)] = self._storage.holds.pop(volume.name)
+        self._copies[self.directory(aside, copy=True)] = self._copies.pop(self.directory(volume, copy=True))
+
+    async def asides(self, volume: LocalVolume) -> list[int]:
+        """See `LiveVolumes.asides`."""
+        prefix = f"{self.directory(volume, copy=True)}@"
+        return sorted(int(path.removeprefix(prefix)) for path in self._copies if path.startswith(prefix))
 
     async def write_back(self, volume: LocalVolume) -> None:
         """See `LiveVolumes.write_back`."""

@@ -292,7 +292,9 @@ class EngineLiveVolumes:
     def directory(self, volume: LocalVolume, *, copy: bool) -> str:
         """Return the Engine's directory for the volume, or that of the copy."""
         parent = Path(volume.mountpoint).parent
-        return str(self.binds.homes.get(volume.name, parent) / copies.DIRECTORY if copy else parent)
+        return str(
+            copies.path_in(self.binds.homes.get(volume.name, parent), volume.aside) if copy else parent
+        )
 
     @asynccontextmanager
     async def reserving(self, volumes: Sequence[LocalVolume]) -> AsyncIterator[None]:
@@ -447,12 +449,19 @@ class EngineLiveVolumes:
             path.unlink(missing_ok=True)
             await asyncio.to_thread(files.sync_directory, path.parent)
 
-    async def adopt_copy(self, volume: LocalVolume, staged: str) -> None:
-        """Move a directory of the Engine's disk into the place of the copy."""
-        await self.remove_copy(volume)
-        with volume_errors(f"replace the copy of volume {volume.name}"):
-            self._copy(volume).mkdir(mode=0o700)
-            os.rename(staged, self._copy(volume) / DATA_DIRECTORY)
+    async def set_aside(self, volume: LocalVolume, number: int) -> None:
+        """Rename the record first, so that no crash leaves one that describes other files."""
+        copy = self._copy(volume)
+        aside = copies.path_in(copy.parent, number)
+        with volume_errors(f"set the copy of volume {volume.name} aside"):
+            copies.record_path(copy).rename(copies.record_path(aside))
+            copy.rename(aside)
+            await asyncio.to_thread(files.sync_directory, copy.parent)
+
+    async def asides(self, volume: LocalVolume) -> list[int]:
+        """List the directories beside the volume's copy."""
+        with volume_errors(f"list the copies of volume {volume.name}"):
+            return await asyncio.to_thread(copies.asides, self._copy(volume).parent)
 
     async def write_back(self, volume: LocalVolume) -> None:
         """Mirror the copy onto the volume, or onto the host folder that has its files."""

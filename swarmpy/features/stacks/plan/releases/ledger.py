@@ -11,6 +11,7 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import NETWORK
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, ReleaseSpec
+from swarmpy.model.objects.releases import STANDALONE
 from swarmpy.plan.diagnostics import earlier_failures, failing_sites, release_outcome
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import history, specs
@@ -49,7 +50,8 @@ class Ledger:
         A stack without history is recorded as it is. A failed release whose services have recovered since
         counts as successful, unless that took a rollback.
         """
-        if stack not in self.state.stack_settings:  # its routes' protections must outlast the change
+        if stack not in self.state.stack_settings and not stack.startswith(STANDALONE):
+            # Its routes' protections must outlast the change.
             self.apply(stored.put(self.state, stored.of(self.state, stack)))
         if (last := history.latest(self.state, stack)) is None:
             number = history.first_number(self.state, stack)

@@ -13,7 +13,11 @@ from swarmpy.plan.releases import history
 def release_problems(facts: Facts) -> Iterator[Problem]:
     """Yield the releases that failed recently. An automatic rollback does not supersede one."""
     for release in facts.state.releases.rows.values():
-        if release.state != "failed" or facts.now - release.ended_at > EVENT_LIFETIME:
+        if (
+            release.state != "failed"
+            or release.is_standalone
+            or facts.now - release.ended_at > EVENT_LIFETIME
+        ):
             continue
         later = [
             item for item in history.releases_of(facts.state, release.stack) if item.number > release.number

@@ -138,11 +138,15 @@ def _store(ledger: Ledger, release: Release, names: set[str]) -> None:
 
 def cancel_steps(ledger: Ledger, service: Service) -> None:
     """Fail the release that is being applied to a removed service's stack, or it would undo `stack rm`."""
-    if (last := history.latest(ledger.state, history.stack_of(service))) is not None and last.steps:
+    if (last := history.latest(ledger.state, history.history_of(service))) is not None and last.steps:
         _check_not_mixed(ledger.state, last.stack)
         ledger.end(
             last,
             release_outcome.Verdict("failed", f"service {service.name} was removed while it was applied"),
+        )
+    if last is not None and last.is_standalone:
+        ledger.apply(
+            history.drop(ledger.state, last.stack, history.releases_of(ledger.state, last.stack), set())
         )
 
 

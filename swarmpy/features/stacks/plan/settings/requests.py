@@ -21,7 +21,7 @@ from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.declaration import Admitted
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.releases import history
-from swarmpy.plan.releases.route_protection import exposed_route, without_bypasses
+from swarmpy.plan.releases.route_protection import exposed_route
 from swarmpy.plan.settings import changes, specs
 from swarmpy.plan.settings.routes import protections, with_options
 from swarmpy.state.cluster_state import ClusterState
@@ -38,7 +38,7 @@ def admit(now: int, state: ClusterState, inner: Admit, command: c.AnyCommand) ->
     old = state.services.get(command.service) if isinstance(command, c.UpdateService) else None
     if not stack or specs.has_invalid_routes(sent) or (old and history.stack_of(old) != stack):
         return inner(command)
-    if old and isinstance(command, c.UpdateService) and (command.rollback or command.checkpoint):
+    if old and isinstance(command, c.UpdateService) and command.rollback:
         settings, admitted, notes = _roll_back(now, state, command, old, inner)
     elif old and sent.task_template.runtime:
         settings, text, notes = _edit(state, old.requested.view, command.spec)
@@ -114,12 +114,8 @@ def _with_known_ports(text: str, sent: ServiceSpec, running: ServiceSpec) -> str
 def _roll_back(
     now: int, state: ClusterState, command: c.UpdateService, old: Service, inner: Admit
 ) -> tuple[StackSettings, Admitted, list[str]]:
-    """Admission gives a previous spec the settings, but not that of a checkpoint."""
-    if command.checkpoint:
-        wanted = command.spec
-        command = replace(command, spec=without_bypasses(state, old, specs.restored(state, old, wanted)))
-    else:
-        wanted = old.requested.previous_spec or old.spec
+    """Admission gives a previous spec the settings."""
+    wanted = old.requested.previous_spec or old.spec
     admitted = inner(command)
     after = state.with_changes(admitted[0], at=now)
     view = after.services[old.id].requested.view

@@ -7,11 +7,14 @@ COMMANDS = (
     Command(
         "restore",
         "Return to the image and the data from before the last new image",
-        "swarmpy.features.checkpoints.cli.handlers:restore",
+        "swarmpy.features.data_rollback.cli.handlers:restore",
         args="SERVICE",
         count=(1, 1),
         completes="service",
-        flags=(Flag("quiet", BOOL, "Suppress progress output", short="q"),),
+        flags=(
+            Flag("no-snapshot", BOOL, "Do not keep the present data in a snapshot"),
+            Flag("quiet", BOOL, "Suppress progress output", short="q"),
+        ),
         examples={"Undo a migration, and set later writes aside": "swarmpy service restore shop_web"},
     ),
 )
