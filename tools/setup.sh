@@ -406,6 +406,13 @@ install_traefik() {
         >/dev/null || warn "Traefik could not be installed: its test will be skipped"
 }
 
+# A real forward-authentication server, which Debian does not package either.
+install_oauth2_proxy() {
+    say "installing oauth2-proxy from conda-forge"
+    micromamba create --quiet --yes --prefix "$PWD/.venv/oauth2-proxy" --channel conda-forge 'oauth2-proxy>=7.15' \
+        >/dev/null || warn "oauth2-proxy could not be installed: its test will be skipped"
+}
+
 # The oracle of tests/oracle. Debian's is years older.
 install_compose() {
     if [ -x .venv/compose/bin/docker-compose ]; then return 0; fi
@@ -523,6 +530,9 @@ plan_venv() {
     fi
     if { wants test || wants bench; } && has micromamba && venv_lacks traefik/bin/traefik; then
         plan "in .venv: Traefik, from conda-forge" install_traefik
+    fi
+    if wants test && has micromamba && venv_lacks oauth2-proxy/bin/oauth2-proxy; then
+        plan "in .venv: oauth2-proxy, from conda-forge" install_oauth2_proxy
     fi
     if wants test && has micromamba && venv_lacks compose/bin/docker-compose; then
         plan "in .venv: Docker Compose, from conda-forge" install_compose

@@ -11,6 +11,8 @@ NO_REQUESTS, ALL_REQUESTS = -1, 101
 """Shares that, unlike 0 and 100, also apply to previews and to sticky clients."""
 SELF_CHECK_PREFIX = "swarmpy-"
 """Begins the HTTP-01 tokens of the leader's self-check, which need no announcement."""
+AUTH_TIMEOUT = 30
+"""Seconds for which the service of a `forward-auth` may stay silent."""
 TRANSFER_STALL = 30.0
 """Seconds without progress after which an upload or a download no longer keeps its task running."""
 STREAM_GRACE = 2.0
@@ -61,6 +63,9 @@ class Backend:
     """See `ServiceEntry.private_files`."""
     cookie_key: str = field(default="", repr=False)
     """See `ServiceEntry.cookie_key`."""
+    authenticator: str = ""
+    """The one of `ProxyConfig.authenticators` that its `forward-auth` asks, or "" if there is none."""
+    is_authenticator: bool = False
 
     @property
     def pools(self) -> dict[str, tuple[Server, ...]]:
@@ -122,6 +127,13 @@ class ProxyConfig:
     """Whether it refuses connections, so that clients try another node."""
     acme_tokens: frozenset[str] | None = None
     """The cluster's HTTP-01 tokens. None if the leader does not announce them, so that any may be one."""
+    authenticators: tuple[Backend, ...] = ()
+    """The backends of the services that `forward-auth` asks. No host leads to them."""
+
+    @property
+    def all_backends(self) -> tuple[Backend, ...]:
+        """Every backend that has tasks as its servers."""
+        return self.backends + self.authenticators
 
     @property
     def refused_ports(self) -> frozenset[int]:

@@ -129,6 +129,7 @@ from swarmpy.model.labels import (
     devices,
     disks,
     engine_options,
+    forward_auth,
     lifecycle_hooks,
     namespaces,
     private_files,
@@ -1600,6 +1601,22 @@ def route_labels(text: str) -> None:
 
 
 @target(
+    _joined("http://", "a", ":", "80", "/", "?x=%2F", " ", "Remote-User", "Host", "_", "'", "#", "\n", "$")
+)
+def forward_auth_values(text: str) -> None:
+    """What the parser accepts reads back the same, and stays in its arguments of the proxy's rules."""
+    try:
+        parsed = forward_auth.parse(f"http://a{text}")
+    except ValueError as error:
+        assert str(error).isprintable()
+        return
+    assert forward_auth.parse(str(parsed)) == parsed
+    backend = Backend("web:1", "web", routes.Route("a.test", forward_auth=parsed), authenticator="auth:1")
+    [action] = (line for line in proxy_files.forward_auth.rules(backend, "") if "lua.forward_auth" in line)
+    assert len(shlex.split(action, comments=True)) == 8
+
+
+@target(
     st.tuples(
         _ROUTE_TEXTS,
         st.sampled_from(["host", "path", "redirect", "allow", "deny", "basic_auth"]),
@@ -1612,7 +1629,8 @@ def proxy_configurations(case: tuple[str, str, str]) -> None:
     def shape(route: routes.Route) -> str:
         config = ProxyConfig(routes.Settings(), (Backend("web:1", "web", route, (), CanaryServers(1, 5)),))
         files = proxy_files.Renderer("/d").render(config, {"*": "/d/default.pem"}, "", ipv6=True).files
-        rendered = (text for text in files.values() if text != proxy_files.versions.SCRIPT)
+        scripts = (proxy_files.versions.SCRIPT, proxy_files.forward_auth.SCRIPT)
+        rendered = (text for text in files.values() if text not in scripts)
         return re.sub(r"[^\s'\"#\\]", "", "".join(rendered))
 
     text, field, raw = case

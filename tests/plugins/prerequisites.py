@@ -23,6 +23,7 @@ from tests.qemu import stock_kernel
 from tests.uml import machine as uml
 
 TRAEFIK = Path(sys.prefix) / "traefik/bin/traefik"
+OAUTH2_PROXY = Path(sys.prefix) / "oauth2-proxy/bin/oauth2-proxy"
 
 
 def missing_programs(**packages: str) -> str:
@@ -137,6 +138,9 @@ CHECKS: dict[str, Callable[[], str]] = {
     "shellcheck": lambda: missing_programs(shellcheck="shellcheck"),
     "vagrant": _vagrant,
     "traefik": _traefik,
+    "oauth2_proxy": lambda: (
+        "" if OAUTH2_PROXY.exists() else "needs oauth2-proxy (`make test` installs it if micromamba is there)"
+    ),
     "bind": lambda: missing_programs(named="bind9"),
     "powerdns": lambda: missing_programs(pdns_server="pdns-server"),
     "keepalived": lambda: missing_programs(keepalived="keepalived"),

@@ -2,6 +2,8 @@
 
 ROUTES_LABEL = "io.swarmpy.routes"
 """Defined here so that a node without routes can look for the label without importing its parser."""
+FORWARD_AUTH_LABEL = "io.swarmpy.forward-auth"
+"""With "true", the proxies can reach a service that has no route, so that `forward-auth` can name it."""
 DASHBOARD_LABEL = "io.swarmpy.dashboard"
 """The cluster's label with the dashboard's address, in the syntax of a route."""
 NAMESPACE_LABEL = "com.docker.stack.namespace"

@@ -10,6 +10,8 @@ from typing import Annotated, Any, NamedTuple, get_origin
 lazy from ipaddress import ip_network
 
 from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.labels.forward_auth import ForwardAuth
+from swarmpy.model.labels.forward_auth import parse as parse_forward_auth
 from swarmpy.model.syntax.durations import NANOSECONDS, parse_duration
 from swarmpy.model.text import without_passwords
 
@@ -281,6 +283,8 @@ class Route(NamedTuple):
     """The same for `maintenance`, which otherwise shows the `error_page`."""
     dotfiles: Annotated[bool, Option(_switch, editable=True)] = False
     """Whether tasks get the requests for `.git`, `.env` and `.env.*` directly below `path`."""
+    forward_auth: Annotated[ForwardAuth | None, Option(parse_forward_auth, lift=NONE, protects=True)] = None
+    """The service that decides on each request."""
 
     @property
     def pages(self) -> tuple[str, ...]:
@@ -406,7 +410,7 @@ def parse_route(text: str) -> Route:
 def split_options(text: str) -> list[tuple[str, str]]:
     """Return the (key, value) pairs that one route's text names, with its host. Raises ValueError."""
     fields = [field.strip() for field in text.split(",")]
-    if "://" in fields[0]:
+    if "://" in fields[0] and not fields[0].startswith("forward-auth="):
         raise ValueError(f"{_quoted(fields[0])} has a scheme: omit it, and add tls=off for plain HTTP")
     if "=" not in fields[0]:
         host, slash, path = fields[0].partition("/")

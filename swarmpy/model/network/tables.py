@@ -102,6 +102,8 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """The names for which its routes answer 404; see `model.labels.private_files`."""
     cookie_key: str = ""
     """For a clone's service, the secret from which the cookies that replace its password are derived."""
+    authenticators: tuple[tuple[str, str], ...] = ()
+    """The host in each `forward-auth` of its routes, and the full name of that service, if it may ask it."""
 
 
 def compose_name(stack: str, service: str, slot: str) -> str:

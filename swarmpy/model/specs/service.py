@@ -5,7 +5,7 @@ from functools import lru_cache
 
 import msgspec
 
-from swarmpy.model.labels import ROUTES_LABEL, TEMPORARY_LABEL
+from swarmpy.model.labels import FORWARD_AUTH_LABEL, ROUTES_LABEL, TEMPORARY_LABEL
 from swarmpy.model.specs.base import SECOND, Int64, Spec, convert_spec, parse_spec, view
 from swarmpy.model.specs.task import NetworkAttachment, TaskTemplate
 lazy from swarmpy.model.labels.devices import FLAGS
@@ -96,7 +96,7 @@ class EndpointSpec(Spec, frozen=True):
 
 
 class TaskEndpoint(EndpointSpec, frozen=True):
-    """The endpoint that a task was created with. `routed` is whether its service had routes then."""
+    """The endpoint that a task was created with. `routed` is whether its service was proxied then."""
 
     routed: bool = False
     route_ports: tuple[int, ...] = ()
@@ -218,6 +218,11 @@ class ServiceSpec(Spec, frozen=True):
         if ROUTES_LABEL not in self.labels or self.is_job:
             return ()
         return routes_of(self.labels)
+
+    @property
+    def is_proxied(self) -> bool:
+        """Whether the proxies send requests to its tasks, for its own routes or for a `forward-auth`."""
+        return bool(self.routes) or (self.labels.get(FORWARD_AUTH_LABEL) == "true" and not self.is_job)
 
 
 @lru_cache(maxsize=20_000)

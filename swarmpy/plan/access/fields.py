@@ -18,6 +18,7 @@ from swarmpy.model.grants import Grant, is_in_checkout
 from swarmpy.model.images import ENGINE_REPOSITORY, repository_of
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import (
+    FORWARD_AUTH_LABEL,
     NAMESPACE_LABEL,
     dependencies,
     devices,
@@ -41,6 +42,7 @@ from swarmpy.plan.constraints import node_matches
 from swarmpy.plan.images import find, find_by_id
 from swarmpy.plan.lookup.autoscale_policy import policy_of
 from swarmpy.plan.lookup.grants import port_grant
+from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_plain, requested_volume
 
 DEFAULT_REPLICAS = 100
@@ -157,6 +159,14 @@ def _routes(subject: Subject, _labels: Mapping[str, str]) -> Iterator[Grant | Ne
                 yield _certificate_need(route)
 
 
+def _joins_ingress(subject: Subject, _labels: Mapping[str, str]) -> Iterable[Grant]:
+    """Without the ingress network's isolation, the label lets tasks reach other stacks, as a route does."""
+    may_have_routes = any(grant.kind == "host" for grant in subject.owner.grants)
+    if may_have_routes or is_ingress_isolated(subject.owner.state):
+        return ()
+    return [Grant("label", FORWARD_AUTH_LABEL)]
+
+
 def _certificate_need(route: Route) -> Need:
     return Need("", Grant("secret", route.secret), f"certificate of {route.host}")
 
@@ -226,6 +236,7 @@ def _prefixed(rule: Rule, *names: str) -> dict[str, Rule]:
 
 LABELS: dict[str, Rule] = {
     **_prefixed(_routes, "routes"),
+    FORWARD_AUTH_LABEL: _joins_ingress,
     **_prefixed(_dependencies, "depends-on"),
     **_prefixed(_start_order, "start-after"),
     **_prefixed(_volumes_from, "volumes-from"),

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterable, Iterator
 
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.routes import Settings, parse_settings
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network import addressing
@@ -13,6 +14,8 @@ from swarmpy.plan.allocator.attachments import PREDEFINED, uses_ingress
 from swarmpy.plan.canary.staging import runs_other_program
 from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.http_routes import pages
+from swarmpy.plan.levels import require_gate
+from swarmpy.plan.lookup import forward_auth
 from swarmpy.plan.lookup.routes import cluster_settings, is_waiting, taken
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.slots import new_task
@@ -31,13 +34,20 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
     others = [one for one in state.services.rows.values() if one.name != spec.name]
     check_own_ports(state, spec)
     _check_published(_numbers(settings), spec.name, spec.ports)
-    if not spec.routes:
+    if not spec.is_proxied:
         return
+    if not spec.routes or any(route.forward_auth for route in spec.routes):
+        require_gate(state, "routes with forward-auth")
     if any(network.target in PREDEFINED for network in spec.task_template.networks):
         raise InvalidArgument(
-            "a service on the network host, bridge or none cannot have routes: use an overlay network"
+            "a service on the network host, bridge or none cannot have routes or answer their "
+            "forward-auth: use an overlay network"
         )
     _require_ingress(state)
+    if not spec.routes:
+        return
+    if NAMESPACE_LABEL not in spec.labels:  # a deployment may create the service that is asked later
+        check_forward_auth(state, spec)
     if (dashboard := settings.dashboard_route) and any(one.host == dashboard.host for one in spec.routes):
         raise AlreadyExists(f"{dashboard.host} is the host of the dashboard: give the route another host")
     _check_claims(spec, state.service_named(spec.name), others)
@@ -45,6 +55,18 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
     pages.check(state, spec)
     if not ports.has_routes(state):
         _check_free(state, _numbers(settings), others)
+
+
+def check_forward_auth(state: ClusterState, spec: ServiceSpec) -> None:
+    """Refuse a new `forward-auth` whose service cannot be asked, since every request would get 503."""
+    old = state.service_named(spec.name)
+    known = {(one.address, one.forward_auth) for one in old.requested.view.routes} if old else set()
+    stack = spec.labels.get(NAMESPACE_LABEL, "")
+    for route in spec.routes:
+        if (route.address, route.forward_auth) in known:
+            continue
+        if problem := forward_auth.obstacle(state, stack, route, {spec.name: spec}):
+            raise FailedPrecondition(problem)
 
 
 def check_own_ports(state: ClusterState, spec: ServiceSpec) -> None:
@@ -210,7 +232,7 @@ def _address_warning(state: ClusterState, old: Service | None, new: Service) -> 
 
     def addresses(service: Service | None) -> int:
         if service is None or not (
-            service.view.routes or uses_ingress(service.view.endpoint_spec or EndpointSpec())
+            service.view.is_proxied or uses_ingress(service.view.endpoint_spec or EndpointSpec())
         ):
             return 0
         return len(state.nodes) if service.view.is_global else service.view.replicas

@@ -8,6 +8,7 @@ from difflib import get_close_matches
 
 from swarmpy.model import images, project_mounts
 from swarmpy.model.labels import (
+    FORWARD_AUTH_LABEL,
     ISOLATED_LABEL,
     TEMPORARY_LABEL,
     completion,
@@ -44,6 +45,7 @@ KNOWN = {
     **dict.fromkeys((completion.LABEL, compose.LABEL, compose.IN_PLACE_LABEL), "service"),
     compose.DOCKER_READING_LABEL: "service",
     TEMPORARY_LABEL: "service",
+    FORWARD_AUTH_LABEL: "service",
     private_files.LABEL: "service",
     fixed.SKIPPED_LABEL: "service",
     dependencies.ORDER_LABEL: "service",

@@ -491,7 +491,7 @@ def _resolve_network(state: ClusterState, reference: str) -> Network:
 def _check_mesh(state: ClusterState, spec: ServiceSpec) -> None:
     if spec.ports and any(network.target == "none" for network in spec.task_template.networks):
         raise InvalidArgument("a service on the network none cannot publish ports: remove them")
-    if spec.routes or (spec.ports and ports.has_routes(state)):
+    if spec.is_proxied or (spec.ports and ports.has_routes(state)):
         check_service(state, spec)
     uses_ingress = spec.endpoint_spec is not None and attachments.uses_ingress(spec.endpoint_spec)
     if uses_ingress and any(network.target == "host" for network in spec.task_template.networks):

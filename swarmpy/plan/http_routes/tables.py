@@ -16,6 +16,7 @@ from swarmpy.plan.http_routes.pages import pages_of
 from swarmpy.plan.http_routes.versions import versioned_endpoints
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup import choices
+from swarmpy.plan.lookup.forward_auth import authenticator
 from swarmpy.plan.lookup.routes import cluster_routes, cluster_settings
 from swarmpy.plan.nodes.status import is_draining
 from swarmpy.plan.orchestrator.slots import is_dirty
@@ -48,6 +49,7 @@ def with_service_routes(
         pages = tuple(pages_of(state, state.services[key].view).items())
         entry = _with_label(entry, tuple(own))
         hidden = _private_files(state, state.services[key])
+        entry = _with_authenticators(state, entry, own)
         cookie_key = _cookie_key(state, state.services[key])
         entries[key] = replace(
             entry, pages=pages, hides_dotfiles=True, private_files=hidden, cookie_key=cookie_key
@@ -57,6 +59,17 @@ def with_service_routes(
         endpoints=_endpoints(state, table, routes.keys()),
         services=tuple(entries[key] for key in sorted(entries)),
     )
+
+
+def _with_authenticators(state: ClusterState, entry: ServiceEntry, routes: Sequence[Route]) -> ServiceEntry:
+    """Name the services that the routes may ask. A route whose service is left out answers 503."""
+    stack = state.services[entry.id].view.labels.get(NAMESPACE_LABEL, "")
+    found = []
+    for name in sorted({route.forward_auth.service for route in routes if route.forward_auth}):
+        service = authenticator(state, stack, name)
+        if service is not None and service.view.is_proxied:
+            found.append((name, service.name))
+    return replace(entry, authenticators=tuple(found))
 
 
 def _cookie_key(state: ClusterState, service: Service) -> str:

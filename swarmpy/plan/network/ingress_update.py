@@ -7,6 +7,7 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.network.tables import NetworkTable
 from swarmpy.model.objects import Network, Service
 from swarmpy.plan.network import tables
@@ -52,10 +53,18 @@ def update_table(
 
 
 def _claims(service: Service | None) -> object:
-    """Return what decides the service's published ports, and which of its routes are in effect."""
+    """Return what decides the service's published ports, its routes in effect, and who asks it."""
     if service is None or not tables.uses_ingress(service):
         return None
-    return service.name, service.ports, service.view.routes, service.view.is_scaled_to_zero
+    view = service.view
+    return (
+        service.name,
+        view.labels.get(NAMESPACE_LABEL),
+        service.ports,
+        view.routes,
+        view.is_scaled_to_zero,
+        view.is_proxied,
+    )
 
 
 def _has_same_head(before: ClusterState, state: ClusterState, network: Network) -> bool:
@@ -66,6 +75,7 @@ def _has_same_head(before: ClusterState, state: ClusterState, network: Network) 
         and before.cluster is state.cluster
         and before.choices is state.choices
         and before.clones is state.clones
+        and before.grants is state.grants
         and (former.spec, former.vni) == (network.spec, network.vni)
         and before.standalones_in(network.id) is state.standalones_in(network.id)
         and not any(node.description.path_verdict for node in state.nodes.rows.values())

@@ -106,7 +106,7 @@ def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
     ingress_affected = old.nodes is not new.nodes  # every node is on the ingress network
     ingress_affected |= bool(old.cluster and new.cluster and old.cluster.spec != new.cluster.spec)
     ingress_affected |= old.choices is not new.choices or gate_is_open(old) != gate_is_open(new)
-    ingress_affected |= old.clones is not new.clones
+    ingress_affected |= old.clones is not new.clones or old.grants is not new.grants
     for key in changed_ids(old.services, new.services):
         before = old.services.get(key)
         after = new.services.get(key)
@@ -416,8 +416,8 @@ def _service_entry(service: Service, network: Network) -> ServiceEntry:
 
 
 def uses_ingress(service: Service) -> bool:
-    """Return whether the service has a route, or a port in the routing mesh."""
-    return any(port.publish_mode != "host" for port in service.ports) or bool(service.view.routes)
+    """Return whether the service is proxied, or has a port in the routing mesh."""
+    return any(port.publish_mode != "host" for port in service.ports) or service.view.is_proxied
 
 
 def _default_source(protocol: str) -> str:

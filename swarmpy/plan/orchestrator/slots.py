@@ -12,7 +12,7 @@ from operator import attrgetter
 import msgspec
 
 from swarmpy.model import decoding, ids
-from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.labels import FORWARD_AUTH_LABEL, ROUTES_LABEL
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskHealth, TaskStatus
 from swarmpy.model.specs import compact_json, endpoint_view, service_view, template_view
@@ -112,8 +112,8 @@ def is_stopped(cluster_state: ClusterState, task: Task) -> bool:
 def spec_parts(spec: str) -> tuple[str, str]:
     """Return the JSON of the template and the endpoint of a service's tasks, including unknown fields."""
     template, endpoint = _stored_parts(spec)
-    if ROUTES_LABEL in spec and (routes := service_view(spec).routes):
-        ports = sorted({route.port for route in routes if not route.redirect})
+    if (ROUTES_LABEL in spec or FORWARD_AUTH_LABEL in spec) and service_view(spec).is_proxied:
+        ports = sorted({route.port for route in service_view(spec).routes if not route.redirect})
         endpoint = compact_json(json.loads(endpoint) | {"Routed": True, "RoutePorts": ports})
     return template, endpoint
 

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import AnyCommand
 from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.labels.forward_auth import ForwardAuth, spelling
 from swarmpy.model.labels.routes import NOT_HTTP, OFF, Route, serving
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
@@ -81,6 +82,8 @@ def access_losses(old: Route, new: Route) -> dict[str, str]:
         losses["basic-auth"] = "basic-auth is dropped"
     elif old.basic_auth and _users(new) - _users(old):
         losses["basic-auth"] = "basic-auth has a new user"
+    if old.forward_auth and (loss := _forward_auth_loss(old.forward_auth, new.forward_auth)):
+        losses["forward-auth"] = loss
     if old.allow and not new.allow:
         losses["allow"] = "allow is dropped"
     elif old.allow and not _covers(old.allow, new.allow):
@@ -88,6 +91,16 @@ def access_losses(old: Route, new: Route) -> dict[str, str]:
     if not _covers(new.deny, old.deny):
         losses["deny"] = "deny is narrower" if new.deny else "deny is dropped"
     return losses
+
+
+def _forward_auth_loss(old: ForwardAuth, new: ForwardAuth | None) -> str:
+    if new is None:
+        return "forward-auth is dropped"
+    if old._replace(headers=()) != new._replace(headers=()):
+        return "forward-auth has another URL"
+    if set(map(spelling, old.headers)) - set(map(spelling, new.headers)):
+        return "forward-auth names fewer headers, so clients can set the others"
+    return ""
 
 
 def bypassed_route(spec: ServiceSpec, port: Port, default_port: int = 0) -> Route | None:

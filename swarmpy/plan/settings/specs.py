@@ -6,10 +6,11 @@ from typing import Literal
 from msgspec.structs import replace
 
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.labels import NAMESPACE_LABEL, autoscale, cron, routes
+from swarmpy.model.labels import FORWARD_AUTH_LABEL, NAMESPACE_LABEL, autoscale, cron, routes
 from swarmpy.model.labels.routes import NONE, PROTECTIONS, Route
 from swarmpy.model.objects import Declared, RouteOptions, Service, StackSettings
 from swarmpy.model.specs import ServiceSpec, compact_json, parse_spec, service_view
+from swarmpy.plan.lookup import forward_auth
 from swarmpy.plan.settings.routes import Merge, by_address, options, protections
 from swarmpy.state.cluster_state import ClusterState
 
@@ -137,7 +138,19 @@ def apply(
         result[name] = with_values(texts[name], values)
         if result[name] != texts[name] or name in settings.replicas:
             declared[name] = own
+    served = (route for found in (merge.running | merged).values() for route in found)
+    for name in forward_auth.asked(state, settings.id, served, {*running, *views}).keys() & views.keys():
+        result[name] = _proxied(result[name])
     return replace(settings, protections=kept, declared=declared), result
+
+
+def _proxied(text: str) -> str:
+    """Return a spec whose tasks the proxies can reach, for a `forward-auth` that names its service."""
+    if service_view(text).is_proxied:
+        return text
+    spec = parse_spec(text)
+    spec["Labels"] = (spec.get("Labels") or {}) | {FORWARD_AUTH_LABEL: "true"}
+    return compact_json(spec)
 
 
 def _protections_in(views: Mapping[str, ServiceSpec], known: Mapping[str, Route]) -> dict[str, RouteOptions]:

@@ -27,6 +27,12 @@ NO_PROTECTION = {
 LOOSER = [
     (ANN, "compress=true", "basic-auth is dropped"),
     (ANN, f"{ANN},{BOB}", "basic-auth has a new user"),
+    ("forward-auth=http://auth", "compress=true", "forward-auth is dropped"),
+    (
+        "forward-auth=http://auth A B",
+        "forward-auth=http://auth A",
+        "forward-auth names fewer headers, so clients can set the others",
+    ),
     ("allow=10.0.0.0/8", "compress=true", "allow is dropped"),
     ("allow=10.0.0.0/9", "allow=10.0.0.0/8", "allow is wider"),
     ("allow=10.0.0.0/8", "allow=10.0.0.0/8,allow=fd00::/8", "allow is wider"),

@@ -23,10 +23,10 @@ def confine(
     """Change the specs and builds in place, and yield a note on what is left out. Raises InvalidArgument."""
     hosts = preview_hosts.assign(preview.host, services, deployed_specs(state, preview.id).values())
     _check_hosts(state, preview, set(hosts.values()))
-    yield from _move_routes(now, state, preview, services, hosts)
     names = {
         references.original_name(preview.parent, preview.id, spec).lower(): spec["Name"] for spec in services
     }
+    yield from _move_routes(now, state, preview, services, hosts, names)
     addresses = references.fixed_addresses(services)
     for spec in services:
         references.replace_hosts(spec["TaskTemplate"]["ContainerSpec"], hosts)
@@ -55,7 +55,12 @@ def _check_hosts(state: ClusterState, preview: Follow, hosts: set[str]) -> None:
 
 
 def _move_routes(
-    now: int, state: ClusterState, preview: Follow, services: list[Json], hosts: Mapping[str, str]
+    now: int,
+    state: ClusterState,
+    preview: Follow,
+    services: list[Json],
+    hosts: Mapping[str, str],
+    names: Mapping[str, str],
 ) -> Iterator[str]:
     listed = [routes.routes_of(spec.setdefault("Labels", {})) for spec in services]
     tls = {hosts[route.host]: route.tls for found in listed for route in found}
@@ -72,6 +77,7 @@ def _move_routes(
     def moved(route: routes.Route) -> routes.Route:
         host = hosts[route.host]
         redirect = hosts.get(route.redirect, route.redirect)
+        route = references.ask_own_service(route, names, hosts)
         return route._replace(host=host, tls=tls[host], secret="", redirect=redirect)
 
     for spec, found in zip(services, listed, strict=True):

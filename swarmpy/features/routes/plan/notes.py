@@ -4,12 +4,14 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 from swarmpy.features.routes.plan.certificate_status import certificate_status
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.agent.tasks.readiness import reported_wait
 from swarmpy.plan.allocator.ports import route_ports
 from swarmpy.plan.http_routes.outages import serving_ports
+from swarmpy.plan.lookup import forward_auth
 from swarmpy.plan.lookup.routes import cluster_routes, cluster_settings, is_waiting
 from swarmpy.plan.network import host_conflicts
 from swarmpy.state.cluster_state import ClusterState
@@ -40,6 +42,11 @@ def route_status(now: int, state: ClusterState, service: Service, route: Route) 
         parts.append(f"each node limits a task's requests in progress to {route.max_requests}")
     if route.basic_auth:
         parts.append("it asks for a password")
+    if route.forward_auth:
+        stack = service.view.labels.get(NAMESPACE_LABEL, "")
+        problem = forward_auth.obstacle(state, stack, route)
+        asks = f"it asks service {route.forward_auth.service} about each request"
+        parts.append(f"every request gets 503, because {problem}" if problem else asks)
     return "; ".join([*parts, *_certificate(now, state, service, route)])
 
 

@@ -1,12 +1,12 @@
 """Derivation of a node's proxy configuration from the ingress network's table."""
 
 import hashlib
-from collections.abc import Iterable, Iterator, Set
+from collections.abc import Iterable, Iterator, Mapping, Set
 from dataclasses import replace
 
-from swarmpy.model.labels.routes import LABEL, Route, Settings, routes_of
+from swarmpy.model.labels.routes import LABEL, OFF, Route, Settings, routes_of
 from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry
-from swarmpy.model.routes import Backend, CanaryServers, Certificates, ProxyConfig, Server
+from swarmpy.model.routes import AUTH_TIMEOUT, Backend, CanaryServers, Certificates, ProxyConfig, Server
 
 type BackendCache = dict[tuple[ServiceEntry, tuple[Endpoint, ...], frozenset[str]], tuple[Backend, ...]]
 """The last table's backends, by what they depend on. Most outlast it, and identical ones compare quickly."""
@@ -38,7 +38,38 @@ def proxy_config(
     settings = Settings(*(getattr(table.routing, field) for field in Settings._fields))
     lost = {one.addresses[0] for one in table.endpoints if one.vtep in lost_peers and one.addresses}
     draining = node_id in table.routing.draining
-    return ProxyConfig(settings, tuple(backends), certificates, draining, frozenset(lost))
+    asked = tuple(_authenticators(backends, table, endpoints))
+    return ProxyConfig(
+        settings, tuple(backends), certificates, draining, frozenset(lost), authenticators=asked
+    )
+
+
+def _authenticators(
+    backends: Iterable[Backend], table: NetworkTable, endpoints: Mapping[str, list[Endpoint]]
+) -> Iterator[Backend]:
+    """Yield a backend for each way in which routes ask a service."""
+    asking = {one.authenticator: one.route for one in backends if one.authenticator}
+    ids = {service.name: service.id for service in table.services} if asking else {}
+    for name, asker in asking.items():
+        service = name.rpartition(":")[0]
+        route = _auth_route(asker)
+        serving = [one for one in endpoints.get(ids.get(service, "-"), ()) if one.serving]
+        yield Backend(name, service, route, tuple(_servers(route, serving)), is_authenticator=True)
+
+
+def _auth_route(asker: Route) -> Route:
+    """Return the options for the requests to the service of a route's `forward-auth`."""
+    auth = asker.forward_auth
+    assert auth is not None
+    return Route(
+        f"{auth.scheme}.{auth.port}.{asker.hold_timeout}.invalid",  # so each set of options has its backend
+        port=auth.port,
+        tls=OFF,
+        protocol=auth.scheme,
+        idle_timeout=AUTH_TIMEOUT,
+        hold_timeout=asker.hold_timeout,
+        dotfiles=True,
+    )
 
 
 def _backends(
@@ -59,6 +90,7 @@ def _backends(
             canary = CanaryServers(
                 service.canary.version, service.canary.percent, tuple(_servers(route, canaries))
             )
+        asked = dict(service.authenticators).get(route.forward_auth.service) if route.forward_auth else None
         plain = Backend(
             backend_name(service.name, route),
             service.name,
@@ -69,6 +101,7 @@ def _backends(
             maintenance_page=pages.get(route.maintenance_page or route.error_page, b""),
             private_files=service.private_files,
             cookie_key=service.cookie_key,
+            authenticator=backend_name(asked, _auth_route(route)) if asked else "",
         )
         found.append(_with_versions(plain, versioned, lost_peers))
     return tuple(found)

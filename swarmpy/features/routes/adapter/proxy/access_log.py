@@ -31,6 +31,8 @@ _REASONS = {
     "upload-limit": "too many uploads were in progress for the node's memory",
     "hops": "the tasks kept refusing connections",
     "script-error": "the proxy's script failed while the request waited",
+    "auth-refused": "the route's forward-auth service refused the request, or sent the client to sign in",
+    "auth-failed": "the route's forward-auth service gave no answer",
     "left": CLIENT_LEFT,
     "unanswered": _UNANSWERED,
     "idle-timeout": _IDLE,

@@ -14,7 +14,7 @@ that share the slots with a worker from before a reload.
 import re
 from collections.abc import Iterator
 
-from swarmpy.features.routes.adapter.proxy import challenges, protections
+from swarmpy.features.routes.adapter.proxy import challenges, forward_auth, protections
 from swarmpy.features.routes.adapter.proxy.syntax import TLS, own_page, page, with_lua, word
 from swarmpy.model.labels.routes import OFF, Route, Settings
 from swarmpy.model.routes import Backend, Server
@@ -121,6 +121,7 @@ def render(backend: Backend, settings: Settings, directory: str, uploads: int) -
         yield f" timeout tunnel {max(route.idle_timeout, MIN_TUNNEL_TIMEOUT):d}s"
         if route.max_requests:
             yield from _queue(route)
+        yield from forward_auth.connection_reuse(backend)
         yield from _error_pages(backend, directory)
         if route.hold_timeout:
             # With a limit all take turns: they arrive together, and would see the same free slot.
@@ -183,6 +184,11 @@ def _restrictions(backend: Backend, settings: Settings, directory: str, *, has_t
     yield from _limit_rate(backend)
     if route.basic_auth:
         yield from protections.password_rules(backend)
+    if route.forward_auth:
+        unavailable = page(503, "Service unavailable", "The sign-in service does not answer.")
+        if backend.error_page:
+            unavailable = own_page(503, backend.error_page, directory)
+        yield from forward_auth.rules(backend, f"{unavailable} {TRY_AGAIN}")
     yield from _hide_private_files(backend)
     if route.maintenance:
         maintenance = page(503, "Down for maintenance", "Please try again in a few minutes.")

@@ -12,7 +12,14 @@ from importlib import resources
 from ipaddress import ip_address
 from typing import NamedTuple
 
-from swarmpy.features.routes.adapter.proxy import access_log, challenges, dashboard, lent_slots, versions
+from swarmpy.features.routes.adapter.proxy import (
+    access_log,
+    challenges,
+    dashboard,
+    forward_auth,
+    lent_slots,
+    versions,
+)
 from swarmpy.features.routes.adapter.proxy import backends as route_backends
 from swarmpy.features.routes.adapter.proxy.backends import (
     HOLDS_FILE,
@@ -147,10 +154,16 @@ class Renderer:
         other names. See `holds` for `epoch`. `memory` is the node's, in bytes.
         """
         uploads = max_uploads(memory, config.settings)
-        _, changed = changed_backends(self._backends, config.backends)
+        _, changed = changed_backends(self._backends, config.all_backends)
         shapes = self._shapes | {one.name: _without_servers(one) for one in changed}
-        shapes = {one.name: shapes[one.name] for one in config.backends}
-        shape = replace(config, backends=tuple(shapes.values()), certificates=None, lost=frozenset())
+        shapes = {one.name: shapes[one.name] for one in config.all_backends}
+        shape = replace(
+            config,
+            backends=tuple(shapes[one.name] for one in config.backends),
+            authenticators=tuple(shapes[one.name] for one in config.authenticators),
+            certificates=None,
+            lost=frozenset(),
+        )
         if config.acme_tokens:
             shape = replace(shape, acme_tokens=frozenset())
         inputs = _Inputs(shape, certificates[ANY_HOST], thumbprint, ipv6, uploads)
@@ -158,9 +171,9 @@ class Renderer:
             frame = self._frame[1]
             sections = self._sections | self._render_sections(changed, inputs)
         else:
-            sections = self._render_sections(config.backends, inputs)
+            sections = self._render_sections(config.all_backends, inputs)
             frame = _render_frame(inputs, self._directory, sections.values())
-        self._backends = config.backends
+        self._backends = config.all_backends
         self._shapes = shapes
         self._sections = sections
         self._frame = inputs, frame
@@ -189,8 +202,10 @@ def _render_frame(inputs: _Inputs, directory: str, sections: Iterable[str]) -> R
     pages = _pages(config.backends)
     largest = max([config.settings.max_header_size, *map(len, pages.values())])
     files = _static_files(config, directory, default_certificate)
+    buffer_size = largest + HEADER_ROOM + (forward_auth.HEADER_ROOM if config.authenticators else 0)
     lines = [
-        *_globals(word(directory), largest + HEADER_ROOM, uploads),
+        *(forward_auth.global_lines(directory, largest) if config.authenticators else []),
+        *_globals(word(directory), buffer_size, uploads),
         *_defaults(max((one.idle_timeout for one in routes), default=DEFAULT_IDLE_TIMEOUT)),
         *_listeners(config.settings, directory, ipv6=ipv6),
         " http-request allow if { stopping }",
@@ -206,6 +221,7 @@ def _render_frame(inputs: _Inputs, directory: str, sections: Iterable[str]) -> R
         f" default_backend {NO_ROUTE}",
         *_response_rules(directory),
         *_resume_frontend(directory, config),
+        *_auth_frontend(directory, config),
         f"backend {LATENCY_TABLE}",
         " stick-table type string len 128 size 1m store http_req_cnt",
         f"backend {TURNS_TABLE}",
@@ -239,6 +255,7 @@ def _static_files(config: ProxyConfig, directory: str, default_certificate: str)
         LENT_FILE: "".join(f"{name} {one}\n" for name, one in lent_slots.unknown(config).items()),
         SCRIPT_FILE: _SCRIPT,
         versions.SCRIPT_FILE: versions.SCRIPT,
+        forward_auth.SCRIPT_FILE: forward_auth.SCRIPT,
     }
 
 
@@ -554,6 +571,12 @@ def _resume_frontend(directory: str, config: ProxyConfig) -> Iterator[str]:
     yield " use_backend %[var(txn.route)]"
     yield f" default_backend {NO_ROUTE}"
     yield from stream_marks()
+
+
+def _auth_frontend(directory: str, config: ProxyConfig) -> Iterator[str]:
+    if config.authenticators:
+        yield from forward_auth.frontend(directory)
+        yield _RESUME_STATE.format(hops=0)
 
 
 def _handover_backend(directory: str) -> Iterator[str]:

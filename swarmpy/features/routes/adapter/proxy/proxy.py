@@ -329,7 +329,7 @@ class HAProxy:
         self._synced = None
         pools = None
         if synced is not None and synced[1] == worker:
-            gone, added = changed_backends(synced[0].backends, config.backends)
+            gone, added = changed_backends(synced[0].all_backends, config.all_backends)
             pools = {pool for backend in (*gone, *added) for pool in backend.pools}
             pools.update(pool for pool, _ in self._retired.get(worker, ()))
         else:
@@ -342,7 +342,7 @@ class HAProxy:
         for pid in await self._workers():
             if pid != worker:
                 busy = await self._busy_servers(pid)
-                retired[pid] = busy - _servers(config.backends, {pool for pool, _ in busy}).keys()
+                retired[pid] = busy - _servers(config.all_backends, {pool for pool, _ in busy}).keys()
         await self._sessions.end_streams(config, retired)
         self._synced = (config, worker)
         self._retired = retired
@@ -369,7 +369,7 @@ class HAProxy:
         async def run(*commands: str) -> list[str]:
             return await runtime.ask_worker(self._process.socket, pid, commands)
 
-        wanted = _servers(config.backends, pools)
+        wanted = _servers(config.all_backends, pools)
         show = ["show servers state"]
         if pools is not None:
             show = [f"show servers state {word(pool)}" for pool in sorted(pools)]
@@ -483,7 +483,7 @@ class HAProxy:
         if self._synced is None or self._synced[1] != worker:
             return None
         pools = {pool for pool, name in self._retired.get(worker, ()) if name.rpartition(".")[0] in task_ids}
-        for backend in self._synced[0].backends:
+        for backend in self._synced[0].all_backends:
             for pool, servers in backend.pools_with_standby.items():
                 pools.update([pool for server in servers if server.task_id in task_ids])
         return pools

@@ -16,7 +16,15 @@ from swarmpy.features.stacks.plan.copies.references import Json
 from swarmpy.features.stacks.plan.deploy.model import Alias, File, OptionalKeys, Remarks, Stack, StackError
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import REGISTRY
-from swarmpy.model.labels import ISOLATED_LABEL, NAMESPACE_LABEL, cron, dependencies, namespaces, routes
+from swarmpy.model.labels import (
+    FORWARD_AUTH_LABEL,
+    ISOLATED_LABEL,
+    NAMESPACE_LABEL,
+    cron,
+    dependencies,
+    namespaces,
+    routes,
+)
 from swarmpy.model.labels.volumes import FROM_LABEL
 from swarmpy.model.objects import Clone, StackSettings
 from swarmpy.model.specs import (
@@ -30,6 +38,7 @@ from swarmpy.model.specs import (
 )
 from swarmpy.model.specs.network import VNI_OPTION
 from swarmpy.plan.access.fields import FILE_LOG_DRIVERS
+from swarmpy.plan.lookup import forward_auth
 from swarmpy.plan.releases import history
 from swarmpy.plan.settings.specs import SUSPEND_LABEL, has_invalid_routes
 from swarmpy.state.cluster_state import ClusterState
@@ -160,9 +169,17 @@ class _Adaptation:
         template["Networks"] = list(joined.values())
 
     def _move_routes(self, labels: dict[str, str], view: ServiceSpec) -> Iterator[str]:
+        labels.pop(FORWARD_AUTH_LABEL, None)  # the settings add it if one of the clone's routes needs it
         if not view.routes or has_invalid_routes(view):
             return
-        moved = {route.address: route for route in self._hosts.move(view.routes)}
+        moved = {}
+        for one in self._hosts.move(view.routes):
+            route = references.ask_own_service(one, self._names, self._hosts.in_variables)
+            auth = route.forward_auth
+            if auth and not forward_auth.own_name(self._clone.id, auth.service, self._names.values()):
+                yield f"route {route.address} has only the clone's password, and does not ask {auth.service}"
+                route = route._replace(forward_auth=None)
+            moved[route.address] = route
         del labels[routes.LABEL]
         if moved:
             labels[routes.LABEL] = routes.format_routes(moved.values())

@@ -76,7 +76,7 @@ def _check_ingress(before: ClusterState, after: ClusterState) -> None:
         return
     for service in after.services:
         clone = after.clones.get(stack_of(service))
-        if clone is not None and clone.is_isolated and service.view.routes:
+        if clone is not None and clone.is_isolated and service.view.is_proxied:
             raise FailedPrecondition(
                 f"the clone {clone.id} would reach other stacks over the ingress network: remove it, or run "
                 f"'swarmpy stack clone --no-isolation {clone.source} {clone.id}' first"
@@ -189,7 +189,7 @@ def _networks(state: ClusterState, clone: Clone, spec: ServiceSpec) -> Iterator[
         yield f"its tasks reach only each other, by the container label {ISOLATED_LABEL}: {lift}"
     if template.log_driver and template.log_driver.name not in (*fields.FILE_LOG_DRIVERS, ""):
         yield f"its logs stay on the nodes, without the log driver {template.log_driver.name}: {lift}"
-    if spec.routes and not is_ingress_isolated(state):
+    if spec.is_proxied and not is_ingress_isolated(state):
         yield (
             "its routes need an isolated ingress network, or it would reach other stacks there: run "
             "'swarmpy swarm update --ingress-isolation on', or leave out the route"

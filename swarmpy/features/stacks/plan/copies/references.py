@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from swarmpy.model.labels import dependencies
+from swarmpy.model.labels.routes import Route
 from swarmpy.model.network import fixed
 from swarmpy.plan.access.fields import PROXY_LABELS
 from swarmpy.plan.access.ownership import known_stacks
@@ -66,6 +67,14 @@ def await_own_services(labels: dict[str, str], names: Mapping[str, str]) -> None
     for key in labels.keys() & {dependencies.LABEL, dependencies.ORDER_LABEL, dependencies.OPTIONAL_LABEL}:
         entries = (entry.strip().partition(":") for entry in labels[key].split(","))
         labels[key] = ",".join(names.get(name.lower(), name) + colon + rest for name, colon, rest in entries)
+
+
+def ask_own_service(route: Route, names: Mapping[str, str], hosts: Mapping[str, str]) -> Route:
+    """Point a route's `forward-auth` at the copy's service and hosts. `names` is as above."""
+    if (auth := route.forward_auth) is None:
+        return route
+    service = names.get(auth.service, auth.service).lower()
+    return route._replace(forward_auth=auth._replace(service=service, target=replace_in(auth.target, hosts)))
 
 
 def is_for_proxy(label: str) -> bool:

@@ -22,6 +22,7 @@ from swarmpy.model.specs import file_view, service_view
 from swarmpy.plan.admission.network import without_removed
 from swarmpy.plan.admission.volume import departures
 from swarmpy.plan.declaration import AdmitStep
+from swarmpy.plan.lookup import forward_auth
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.network.host_conflicts import takeover_error
 from swarmpy.plan.orchestrator.slots import new_task
@@ -57,6 +58,7 @@ def _plan(
         return _add(draft, state, names, bound)
     others = (service for service in owned(state, SERVICE, stack.name) if service.name not in names)
     orphans = [service for service in others if not service.view.is_temporary]
+    orphans = [service for service in orphans if not keeps_authenticator(draft, service)]
     if stack.prune:
         for service in orphans:
             draft.admit("service", service.name, "remove", c.RemoveService(service=service.id))
@@ -81,6 +83,19 @@ def _plan(
             message = "is no longer in the file and keeps running: --prune removes it"
             draft.add(Step("service", service.name, "leave", service.id, remaining=(message,)))
     return draft.steps
+
+
+def keeps_authenticator(draft: Draft, service: Service) -> bool:
+    """Add a step that leaves a service running if a route's `forward-auth` still names it, and say so."""
+    stack = draft.stack
+    specs = [service_view(text) for text, _ in stack.services]
+    routes = (route for spec in specs for route in spec.routes)
+    names = (service.name, *(spec.name for spec in specs))
+    address = forward_auth.asked(draft.state, stack.name, routes, names).get(service.name)
+    if address:
+        message = f"keeps running, because route {address} asks it: forward-auth=none on that route ends this"
+        draft.add(Step("service", service.name, "leave", service.id, remaining=(message,)))
+    return bool(address)
 
 
 def _check_host_ports(before: ClusterState, stack: Stack) -> None:

@@ -8,6 +8,7 @@ from msgspec.structs import replace as replace_fields
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, networks, services
 from swarmpy.features.stacks.plan.deploy.diff import changed_paths
 from swarmpy.features.stacks.plan.deploy.draft import Draft
+from swarmpy.features.stacks.plan.deploy.planner import keeps_authenticator
 from swarmpy.features.stacks.plan.releases import held, run_once
 from swarmpy.features.stacks.plan.settings import rollbacks, stored
 from swarmpy.model import commands as c
@@ -248,6 +249,8 @@ def _auth(state: ClusterState, kept: ReleaseSpec) -> str:
 
 def _remove(draft: Draft, service: Service, *, run_jobs: bool) -> None:
     """Remove a service that was added later, unless that would delete data or interrupt a migration."""
+    if keeps_authenticator(draft, service):
+        return
     if is_unscheduled_job(service.view) and not run_jobs:
         note = "the job was added later, and is left as it is"
         draft.add(Step("service", service.name, "keep", service.id, notes=(note,)))

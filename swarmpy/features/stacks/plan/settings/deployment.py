@@ -15,6 +15,7 @@ from swarmpy.model.objects import OverrideChoice, StackSettings
 from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan import levels
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
+from swarmpy.plan.lookup import forward_auth
 from swarmpy.plan.lookup.routes import taken
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.releases import route_protection
@@ -122,8 +123,18 @@ def loosened(state: ClusterState, settings: StackSettings) -> Iterator[str]:
         yield from route_protection.loosened(running[name], found, by_address(running).values())
 
 
-def apply(state: ClusterState, stack: Stack, settings: StackSettings, occasion: specs.Occasion) -> Stack:
-    """Return the stack with `settings` applied, and with those that its release stores. Raises StackError."""
+def apply(
+    state: ClusterState,
+    stack: Stack,
+    settings: StackSettings,
+    occasion: specs.Occasion,
+    *,
+    is_whole: bool = True,
+) -> Stack:
+    """Return the stack with `settings` applied, and with those that its release stores. Raises StackError.
+
+    Unless it `is_whole`, more of its services may follow, as they do from Docker's CLI.
+    """
     if (clone := state.clones.get(stack.name)) is not None:
         settings = hosts.protected(clone, settings)
         stack = adapt.adapt(state, clone, stack, settings)
@@ -147,10 +158,30 @@ def apply(state: ClusterState, stack: Stack, settings: StackSettings, occasion: 
         ignored = report.outranked(
             settings, service_view(written[name]), view, is_followed=is_followed(state, stack.name)
         )
-        warnings = () if occasion == "rollback" else ignored
+        warnings = [] if occasion == "rollback" else list(ignored)
+        may_refuse = is_whole and occasion != "rollback"
+        warnings += _check_forward_auth(state, stack.name, view, after, may_refuse=may_refuse)
         remarks[name] = remarks.get(name, Remarks()).extended(notes=notes, warnings=warnings)
     services = tuple((texts[service_view(text).name], auth) for text, auth in stack.services)
     return dataclasses.replace(stack, services=services, settings=settings, remarks=remarks)
+
+
+def _check_forward_auth(
+    state: ClusterState,
+    stack: str,
+    spec: ServiceSpec,
+    planned: Mapping[str, ServiceSpec],
+    *,
+    may_refuse: bool,
+) -> Iterator[str]:
+    """Warn of each `forward-auth` whose service cannot be asked. Raises StackError for a new one."""
+    old = state.service_named(spec.name)
+    known = {(one.address, one.forward_auth) for one in old.requested.view.routes} if old else set()
+    for route in spec.routes:
+        if problem := forward_auth.obstacle(state, stack, route, planned):
+            if may_refuse and (route.address, route.forward_auth) not in known:
+                raise StackError("service", spec.name, FailedPrecondition(problem))
+            yield f"requests get 503 for now, because {problem}"
 
 
 def _check_routed_services(

@@ -121,7 +121,7 @@ def notes(service: str, before: list[Item], after: list[Item]) -> Iterator[str]:
 def outranked(
     settings: StackSettings, written: ServiceSpec, result: ServiceSpec, *, is_followed: bool
 ) -> Iterator[str]:
-    """Warn of each `allow` and `basic-auth` in a file that a flag keeps from taking effect."""
+    """Warn of each protection in a file that a flag keeps from taking effect."""
     actual = {route.address: options(route) for route in result.routes}
     for route in (one for one in written.routes if one.address in actual):
         setting = settings.routes.get(route.address, NO_SETTING)
@@ -130,7 +130,8 @@ def outranked(
             flags += " --route SERVICE=ROUTE"
         for key, values in options(route).items():
             if (
-                key in ("allow", "basic-auth")
+                key in PROTECTIONS
+                and key != "deny"  # which adds up
                 and key in setting.options
                 and values != actual[route.address].get(key)
             ):

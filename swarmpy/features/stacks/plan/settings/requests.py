@@ -18,6 +18,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL, routes
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.objects import Service, StackSettings
 from swarmpy.model.specs import ServiceSpec, service_view
+from swarmpy.plan.admission.http_routes import check_forward_auth
 from swarmpy.plan.declaration import Admitted
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.releases import history
@@ -70,6 +71,7 @@ def _edit(state: ClusterState, old: ServiceSpec, text: str) -> tuple[StackSettin
             for key in kept
         )
     text = specs.with_routes(text, found)
+    check_forward_auth(state, service_view(text))
     others = (spec for spec in specs.running_specs(state, stack).values() if spec.name != old.name)
     shared = {route.address for spec in others for route in spec.routes}
     return changes.with_edit(stored.of(state, stack), old, service_view(text), shared), text, notes
@@ -89,7 +91,9 @@ def _deploy(state: ClusterState, name: str, text: str) -> tuple[StackSettings, s
     view = service_view(text)
     settings = stored.of(state, name)
     try:
-        stack = deployment.apply(state, Stack(name, services=((text, ""),)), settings, "deploy")
+        stack = deployment.apply(
+            state, Stack(name, services=((text, ""),)), settings, "deploy", is_whole=False
+        )
     except StackError as error:
         raise error.error from None
     if settings.closes_ports:
