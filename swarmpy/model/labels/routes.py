@@ -6,7 +6,7 @@ Every value that reaches the proxy's configuration is matched against a list of 
 import re
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import Annotated, Any, NamedTuple, get_origin
+from typing import Annotated, Any, NamedTuple
 lazy from ipaddress import ip_network
 
 from swarmpy.model.labels import ROUTES_LABEL
@@ -381,7 +381,7 @@ def serving(routes: Sequence[Route], wanted: Route) -> Route | None:
 _OPTIONS: dict[str, Option] = {
     name.replace("_", "-"): annotation.__metadata__[0]
     for name, annotation in Route.__annotations__.items()
-    if get_origin(annotation) is Annotated
+    if hasattr(annotation, "__metadata__")
 }
 _DEFAULTS = {name.replace("_", "-"): value for name, value in Route._field_defaults.items()}
 OPTIONS = tuple(_OPTIONS)

@@ -138,7 +138,7 @@ def apply(
         result[name] = with_values(texts[name], values)
         if result[name] != texts[name] or name in settings.replicas:
             declared[name] = own
-    served = (route for found in (merge.running | merged).values() for route in found)
+    served = (route for found in {**merge.running, **merged}.values() for route in found)
     for name in forward_auth.asked(state, settings.id, served, {*running, *views}).keys() & views.keys():
         result[name] = _proxied(result[name])
     return replace(settings, protections=kept, declared=declared), result

@@ -577,6 +577,9 @@ def _auth_frontend(directory: str, config: ProxyConfig) -> Iterator[str]:
     if config.authenticators:
         yield from forward_auth.frontend(directory)
         yield _RESUME_STATE.format(hops=0)
+        yield f" http-request set-var(txn.last) int(1) if {{ fe_req_rate gt {MAX_REPEATABLE_RATE} }}"
+        yield _NO_RETRY
+        yield " use_backend %[var(txn.route)]"
 
 
 def _handover_backend(directory: str) -> Iterator[str]:

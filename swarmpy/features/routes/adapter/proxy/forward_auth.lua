@@ -28,7 +28,7 @@ local function visited_host(header, scheme)
 end
 
 local function build_request(txn, backend, authority, target, has_password)
-  local lines = { "GET " .. target .. " HTTP/1.1", "host: " .. authority, "connection: close" }
+  local lines = { "GET " .. target .. " HTTP/1.1", "host: " .. authority }
   local forwarded = {}
   for name, value in txn.sf:req_hdrs():gmatch("([^:]+): ([^\r\n]*)\r\n") do
     local spelling = name:find("[^%w-]") and name:gsub("%W", "-") or name
@@ -130,7 +130,7 @@ local function forward_auth(txn, names, ...)
   txn:set_var("txn.reason", "left") -- stays if HAProxy drops the action
   local has_answered, status, headers, body = pcall(ask, socket, txn, ...)
   txn:set_var("txn.reason", "auth-failed")
-  socket:close()
+  socket:close() -- if the frontend closed first, HAProxy would run a full garbage collection
   if not has_answered then
     return
   end

@@ -34,7 +34,7 @@ def global_lines(directory: str, max_body: int) -> list[str]:
 
 
 def frontend(directory: str) -> Iterator[str]:
-    """Yield the section that takes the script's requests, and sets the variables that a backend reads."""
+    """Yield the start of the section for the script's requests. It sets the variables that backends read."""
     yield f"frontend {FRONTEND}"
     yield f" bind unix@{directory}/run/{FRONTEND}.sock"
     # Without addresses, version 2.6 drops the state that a backend sends to RESUME in the PROXY protocol.
@@ -44,7 +44,6 @@ def frontend(directory: str) -> Iterator[str]:
     yield " http-request set-var(txn.host) req.fhdr(host),field(1,:)"
     yield f" http-request set-var(txn.route) req.fhdr({BACKEND_HEADER})"
     yield f" http-request del-header {BACKEND_HEADER}"
-    yield " use_backend %[var(txn.route)]"
 
 
 def connection_reuse(backend: Backend) -> list[str]:
