@@ -1,10 +1,11 @@
 """Old copies of volumes, moves that keep failing and interrupted renewals, on real Engines."""
 
+import json
 import re
 
 import pytest
 
-from tests.e2e.cluster import wait_until
+from tests.e2e.cluster import WEB_1, wait_until
 from tests.e2e.private_labs import new_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.full]
@@ -129,28 +130,30 @@ def test_old_copy_of_a_host_folder_goes_into_a_snapshot(tmp_path):
 
 
 @pytest.mark.timeout(600)
-def test_renewal_that_is_interrupted_halfway_is_finished_and_can_be_undone():
+def test_renewal_that_is_interrupted_halfway_is_finished_and_can_be_undone(tmp_path):
     def files(path):
         return cluster.exec_on("m1", "ls", path).stdout.split()
 
     with new_lab("renew", workers=0) as cluster:
-        cluster.create("web", *FAST, "--mount", "target=/html", "--mount", "target=/plugins")
-        wait_until_on(cluster, "web", "m1")
-        shell(cluster, "web", "echo a >/html/core; echo b >/plugins/shop")
+        web = {"image": WEB_1, "volumes": ["/html", "/plugins"], "stop_grace_period": "1s"}
+        (tmp_path / "compose.yaml").write_text(json.dumps({"services": {"web": web}}))
+        say(cluster, "stack", "deploy", "-c", str(tmp_path / "compose.yaml"), "blog")
+        wait_until_on(cluster, "blog_web", "m1")
+        shell(cluster, "blog_web", "echo a >/html/core; echo b >/plugins/shop")
         names = cluster.engine("volume", "ls", "-q", node="m1").stdout.split()
-        first, second = (directory(cluster, "m1", name) for name in names if name.startswith("web."))
+        first, second = (directory(cluster, "m1", name) for name in names if name.startswith("blog_web."))
         cluster.exec_on("m1", "mount", "--bind", second, second)  # a mount point cannot be renamed
-        said = say(cluster, "service", "restart", "--detach", "--renew-anon-volumes", "web")
+        said = say(cluster, "service", "restart", "--detach", "--renew-anon-volumes", "blog_web")
         wait_until(lambda: not files(first), 60, "the first volume is empty")
         wait_until(lambda: "emptied yet" in cluster.swarmpy("service", "ls").stderr, 60, "the task waits")
         say(cluster, "status", check=False)
-        assert (len(files(second)), cluster.tasks("web")) == (1, [])
+        assert (len(files(second)), cluster.tasks("blog_web")) == (1, [])
         cluster.kill("m1", "daemon")
         cluster.exec_on("m1", "umount", second)
         cluster.start_all()
-        wait_until_on(cluster, "web", "m1")
-        assert shell(cluster, "web", "find /html /plugins -type f") == ""
-        for command in re.findall(r"back: swarmpy (.*)", said):
-            say(cluster, *command.split())
-        wait_until_on(cluster, "web", "m1")
-        assert shell(cluster, "web", "cat /html/core /plugins/shop") == "a\nb\n"
+        wait_until_on(cluster, "blog_web", "m1")
+        assert shell(cluster, "blog_web", "find /html /plugins -type f") == ""
+        [command] = re.findall(r"back: swarmpy (.*)", said)
+        say(cluster, *command.split())
+        wait_until_on(cluster, "blog_web", "m1")
+        assert shell(cluster, "blog_web", "cat /html/core /plugins/shop") == "a\nb\n"

@@ -151,6 +151,19 @@ def test_source_of_a_move_is_replaced_without_a_snapshot_while_its_data_lives_on
     run(tmp_path, script, workers=2)
 
 
+def test_old_copy_is_no_restore_point_of_its_stack(tmp_path):
+    async def script(terminal):
+        site = Site(terminal)
+        await site.leave_w2("restore")
+        await site.type("swarmpy service update --label-add com.docker.stack.namespace=shop db")
+        said = await site.type("swarmpy volume move data --to w2")
+        listing = await site.type("swarmpy snapshot ls --stack shop")
+        assert re.search(r"--at (\w+)", said)[1] not in listing
+        assert len(listing.splitlines()) > 1
+
+    run(tmp_path, script, workers=2)
+
+
 def test_import_replaces_an_old_copy(tmp_path):
     async def script(terminal):
         site = Site(terminal)

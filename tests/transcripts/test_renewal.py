@@ -79,8 +79,8 @@ def test_interrupted_renewal_empties_all_volumes_or_none(tmp_path, monkeypatch, 
         await asyncio.sleep(120)
         counts = [(one.count(b"old\n"), one.count(b"row\n")) for one in contents()]
         assert counts == [(0, 1), (0, 1)], "one task has started, on two empty volumes"
-        for command in re.findall(r"back: (swarmpy .*)", said):
-            await terminal.type(command)
+        [command] = re.findall(r"back: (swarmpy .*)", said)
+        await terminal.type(command)
         assert [one.startswith(b"old\n") for one in contents()] == [True, True], said
 
     run(tmp_path, script)

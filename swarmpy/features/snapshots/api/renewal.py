@@ -23,6 +23,7 @@ from swarmpy.plan.access.commands import check_volume
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.levels import require_gate
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.releases import data, history
 from swarmpy.plan.volume_lifecycle.renewal import volumes_to_renew
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.ports import ControlPlane
@@ -62,12 +63,16 @@ class RenewalApi:
                     f"snapshots are off, so volume {min(needed)[0]} could not be had back: {_BY_HAND}"
                 )
             await audit(request, service=seen.name)
-            notes = await self._empty(control, state, [volume for volume, _ in found], needed)
+            stack = history.stack_of(seen)
+            if len(needed) < 2 or history.latest(state, stack) is None:
+                stack = ""  # a restore then undoes it, which stops no other service
+            scope = SnapshotScope(reason="replaced", stack=stack, volumes=tuple(sorted(needed)))
+            notes = await self._empty(control, state, [volume for volume, _ in found], scope)
         reply = {"paths": sorted({mount.target for _, mount in found})}
         return render.json_response(reply | ({"notes": notes} if notes else {}))
 
     async def _empty(
-        self, control: ControlPlane, state: ClusterState, volumes: Sequence[Volume], needed: set[Key]
+        self, control: ControlPlane, state: ClusterState, volumes: Sequence[Volume], scope: SnapshotScope
     ) -> list[str]:
         """Return the lines with the commands that undo the renewal. Raises ClusterError."""
         holder = self._context.new_id()
@@ -85,12 +90,17 @@ class RenewalApi:
                     check_access(found, idle=True)
                     if not found.empty:
                         filled.add((found.name, node_id))
-            kept = Kept()
-            if needed:
-                kept = await keep(control, SnapshotScope(reason="replaced", volumes=tuple(sorted(needed))))
-            if lacking := (needed & filled) - {(one.name, one.node_id) for one in kept.volumes}:
+            kept = await keep(control, scope) if scope.volumes else Kept()
+            if lacking := filled.intersection(scope.volumes) - {
+                (one.name, one.node_id) for one in kept.volumes
+            }:
                 reason = "; ".join(kept.warnings) or f"no snapshot was taken of {min(lacking)[0]}"
                 raise FailedPrecondition(f"{reason}. Nothing was renewed: try again, or {_BY_HAND}")
+            if scope.stack and kept.volumes:
+                command = data.return_command(
+                    scope.stack, kept.id, sorted({one.name for one in kept.volumes})
+                )
+                kept.notes = [f"To get the earlier data back: {command}"]
             try:
                 await control.submit(EmptyVolumes(id=self._context.new_id(), holder=holder, names=names))
             except Unavailable as error:

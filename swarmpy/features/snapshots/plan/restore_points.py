@@ -10,7 +10,7 @@ from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.stacks.plan.releases import coverage
 from swarmpy.model.objects import Snapshot, VolumeSnapshot
-from swarmpy.model.snapshots import Part, ResticSnapshot, stored_name
+from swarmpy.model.snapshots import REPLACED, Part, ResticSnapshot, stored_name
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.releases import data, history
 from swarmpy.plan.volumes.saved import Key, data_of, last_good, restore_command
@@ -121,10 +121,13 @@ class StackPoints:
             yield (self._names[part.name], part.node_id), self._access.allows_part(part)
 
     def parts(self, run_id: str, manifest: ResticSnapshot) -> Iterator[Part]:
-        """Yield what the run itself stored of the stack's volumes, unless that was erased."""
+        """Yield what the run itself stored of the stack's volumes, unless that was erased, or was an old
+        copy that a move or a restore replaced.
+        """
+        may_be_old = REPLACED in manifest.tags and not manifest.values("stack")
         for part in manifest.parts:
             key = self._names.get(part.name, ""), part.node_id
-            is_own = key in self._keys or (key[0] and part.in_use)
+            is_own = (key in self._keys and not may_be_old) or (key[0] and part.in_use)
             if is_own and run_id.startswith(part.snapshot_id) and part.restic_id not in self._erased:
                 yield part
 
