@@ -20,6 +20,19 @@ SUCCEED = "succeed"
 AS_BEFORE = "as-before"
 """Like PREFER_PASS, but also for a health path, because the old tasks answer with a server error too."""
 GRPC_HEALTH_PATH = "/grpc.health.v1.Health/Check"
+LOOP = 508
+"""The status that stands for a redirect to the very URL that the visitor has asked for."""
+LOOP_CURE = (
+    "it redirects to HTTPS, which visitors already use: let it serve plain HTTP, as Caddy does for the site "
+    "address :80, or give the route port=443,protocol=https"
+)
+
+
+def describe(status: int) -> str:
+    """Return what a probe has got, as in "got status 500"."""
+    if status == LOOP:
+        return "got a redirect to the same URL"
+    return f"got status {status}" if status else "got no answer"
 
 
 def passes(status: int, demand: str = PASS) -> bool:

@@ -16,7 +16,7 @@ from swarmpy.adapters.linux import http_probe
 from swarmpy.adapters.linux.h2c_probe import Http2Exchange
 from swarmpy.adapters.linux.http_probe import Http1Exchange
 from swarmpy.adapters.linux.sockets import ProcSockets
-from swarmpy.model.route_probes import GRPC_HEALTH_PATH, Answer, Probe
+from swarmpy.model.route_probes import GRPC_HEALTH_PATH, LOOP, Answer, Probe
 from swarmpy.sim.fakes.containers import Behaviour
 from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.fakes.sockets import SimSockets
@@ -185,3 +185,22 @@ async def test_a_listener_on_another_address_is_asked_only_if_proxies_reach_it(
         await process.wait()
     assert (passive.status, active.status) == (0, 200 if reached else 0)
     assert passive.unreachable_listener == active.unreachable_listener == ("" if reached else address)
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        ("Location: https://shop.test/", LOOP),
+        ("location:https://shop.test:443/", LOOP),
+        ("Location: /", LOOP),
+        ("Location: https://shop.test/login", 308),
+        ("Location: https://www.shop.test/", 308),
+        ("Location: https://shop.test/\r\nSet-Cookie: seen=1", 308),
+        ("Server: none", 308),
+    ],
+)
+def test_a_redirect_to_the_visitors_own_url_is_a_loop(headers, status):
+    exchange = Http1Exchange(probe())
+    reply = f"HTTP/1.1 308 Permanent Redirect\r\n{headers}\r\n\r\n".encode()
+    *earlier, last = [exchange.receive(bytes([byte])) for byte in reply]
+    assert (set(earlier), last) == ({None}, Answer(status))

@@ -1,7 +1,7 @@
 """One readiness probe over HTTP/1.1, HTTPS or h2c, from inside a container's network namespace.
 
 The connection needs no route or firewall rule of the cluster, and the image needs no tools. Only the status
-is read, within a limit on size.
+and a redirect's headers are read, within a limit on size.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Protocol
 
 from swarmpy.adapters.linux.netns import run_in_netns
-from swarmpy.model.route_probes import Answer, Probe
+from swarmpy.model.route_probes import LOOP, Answer, Probe
 from swarmpy.ports import NetworkError
 lazy from swarmpy.adapters.linux.h2c_probe import Http2Exchange
 
@@ -30,6 +30,9 @@ HANDSHAKE_TIMEOUT = 1.0
 """Seconds for finding out whether a port speaks TLS. A plain server may wait for more."""
 _STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([1-9][0-9]{2})\s")
 _STATUS_LINE_START = len(b"HTTP/1.1 200 ")
+_REDIRECTS = (301, 302, 303, 307, 308)
+_LOCATION = re.compile(rb"\nlocation:([^\n]*)", re.IGNORECASE)
+_SET_COOKIE = re.compile(rb"\nset-cookie:", re.IGNORECASE)
 _END_OF_HEAD = re.compile(rb"\n\r?\n")
 
 
@@ -118,6 +121,7 @@ class Http1Exchange:
         headers = (("host", probe.host), *probe.headers, ("connection", "close"))
         lines = (f"GET {probe.path} HTTP/1.1", *(f"{name.title()}: {value}" for name, value in headers))
         self._request = "\r\n".join((*lines, "", "")).encode()
+        self._probe = probe
         self._buffer = b""
 
     def data_to_send(self) -> bytes:
@@ -132,9 +136,25 @@ class Http1Exchange:
         while len(self._buffer) >= _STATUS_LINE_START:
             if not (line := _STATUS_LINE.match(self._buffer)):
                 return NOT_HTTP
-            if (status := int(line[1])) >= 200 or status == 101:
+            status = int(line[1])
+            if (status >= 200 or status == 101) and status not in _REDIRECTS:
                 return Answer(status)
             if not (end := _END_OF_HEAD.search(self._buffer)):
                 break
+            if status in _REDIRECTS:
+                return Answer(LOOP if self._leads_back(self._buffer[: end.end()]) else status)
             self._buffer = self._buffer[end.end() :]
         return None
+
+    def _leads_back(self, head: bytes) -> bool:
+        """Return whether a redirect leads to the visitor's own URL. After a cookie, that may be no loop."""
+        location = _LOCATION.search(head)
+        if location is None or _SET_COOKIE.search(head):
+            return False
+        sent = dict(self._probe.headers)
+        scheme = sent.get("x-forwarded-proto", "http")
+        target = sent.get("x-forwarded-prefix", "") + self._probe.path
+        origin = f"{scheme}://{self._probe.host}"
+        port = 443 if scheme == "https" else 80
+        own = (target, origin + target, f"{origin}:{port}{target}")
+        return location[1].strip().decode("latin-1") in own

@@ -7,6 +7,7 @@ from typing import Literal
 from swarmpy.model import limits
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, ReleaseSpec, Service
+from swarmpy.model.route_probes import LOOP, LOOP_CURE
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.canary import notes as canary_notes
@@ -20,6 +21,7 @@ from swarmpy.plan.orchestrator.failures import (
     open_failures,
     update_failures,
 )
+from swarmpy.plan.orchestrator.probes import describe_status, looping_route
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED
 from swarmpy.plan.releases import history, specs
@@ -183,7 +185,26 @@ def _judge_tasks(
     monitored = failing or service.name in release.changed or release.restores
     if monitored and counts.current and now - max(started) < service.view.update.monitor:
         return Verdict("running", f"{text}, verifying")
+    if loop := _redirect_loop(state, release, service):
+        return Verdict("failed", loop)
     return Verdict("succeeded", text)
+
+
+def _redirect_loop(state: ClusterState, release: Release, service: Service) -> str:
+    """Describe a route whose visitors get endless redirects, or return "".
+
+    An earlier release's tasks may not have been probed since their route was repaired. They count only if
+    the service is unchanged, and the stack has never worked.
+    """
+    if not service.view.routes:
+        return ""
+    since = release.created_at
+    if service.name not in release.changed and not history.last_successful(
+        state, release.stack, release.number
+    ):
+        since = 0
+    route = looping_route(state, service, since)
+    return f"{describe_status(route, LOOP)}; {LOOP_CURE}" if route else ""
 
 
 def _judge_conversion(now: int, state: ClusterState, release: Release, service: Service) -> Verdict | None:

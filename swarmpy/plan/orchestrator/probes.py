@@ -1,6 +1,6 @@
 """Which routes the leader probes on running tasks, and what is known of a site that already fails."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -9,7 +9,7 @@ from swarmpy.model.labels.routes import Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.limits import MAX_PROBES
 from swarmpy.model.objects import RouteFailure, RouteHealth, Service, Task
-from swarmpy.model.route_probes import is_turned_off, passes, probe_path
+from swarmpy.model.route_probes import LOOP, describe, is_turned_off, passes, probe_path
 from swarmpy.plan.orchestrator.probe_history import last_to_pass
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -60,8 +60,21 @@ def best_status(statuses: Iterable[int]) -> int:
 
 def describe_status(route: Route, status: int) -> str:
     """Return, for example, "GET shop.test/ got status 500"."""
-    outcome = f"status {status}" if status else "no answer"
-    return f"GET {route.host}{probe_path(route)} got {outcome}"
+    return f"GET {route.host}{probe_path(route)} {describe(status)}"
+
+
+def looping_route(state: ClusterState, service: Service, since: int = 0) -> Route | None:
+    """Return a route that each task from `since` on has only ever redirected to itself."""
+
+    def statuses(route: Route) -> Iterator[int]:
+        for task in state.tasks_of(service.id):
+            if task.desired is task.status.state is TaskState.RUNNING and task.created_at >= since:
+                yield dict(task.status.answers).get(route.address, 0)
+
+    for route in probed_routes(service):
+        if next(statuses(route), 0) == LOOP and set(statuses(route)) == {LOOP}:
+            return route
+    return None
 
 
 def describe_failure(routes: Iterable[Route], statuses: Mapping[str, int]) -> str:

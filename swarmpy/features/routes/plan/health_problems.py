@@ -4,12 +4,15 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from swarmpy.model.objects import Ejection, RouteFailure, Service, Task
+from swarmpy.model.route_probes import LOOP, LOOP_CURE
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import pause
 from swarmpy.plan.lookup import needs
 from swarmpy.plan.lookup.task_names import replica_on_node
 from swarmpy.plan.orchestrator.enforcer import is_evicted
+from swarmpy.plan.orchestrator.probes import describe_status, looping_route
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem
+from swarmpy.plan.problems.risks import of_service
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.state.cluster_state import ClusterState
 
@@ -24,6 +27,12 @@ def health_problems(facts: Facts) -> Iterator[Problem]:
     for health in facts.state.route_health:
         if service := facts.state.services.get(health.id):
             yield from _problems(facts.now, facts.state, service)
+    for service in facts.state.services.rows.values():
+        route = looping_route(facts.state, service) if service.view.routes else None
+        if route is not None:
+            detail = describe_status(route, LOOP)
+            problem = of_service("redirect-loop", service, "Endless redirects", detail, LOOP_CURE)
+            yield replace(problem, severity="critical")
 
 
 def health_notes(now: int, state: ClusterState, service: Service) -> Iterator[str]:

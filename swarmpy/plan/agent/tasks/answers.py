@@ -14,6 +14,8 @@ from swarmpy.model.messages import AssignedTask
 from swarmpy.model.route_probes import (
     ANSWER,
     AS_BEFORE,
+    LOOP,
+    LOOP_CURE,
     NO_ANSWER,
     NOT_ASKED,
     OPTIONAL,
@@ -22,6 +24,7 @@ from swarmpy.model.route_probes import (
     SUCCEED,
     Answer,
     Probe,
+    describe,
     passes,
     probe_path,
 )
@@ -225,7 +228,7 @@ def _timeout(assigned: AssignedTask, demand: str, status: int) -> float:
 def describe_answer(probe: Probe, answer: Answer) -> str:
     """Return, for example, "GET shop.test/ on port 80 got status 500"."""
     if answer.status:
-        return f"{probe} got status {answer.status}"
+        return f"{probe} {describe(answer.status)}"
     return f"{probe} got no answer" + (f" ({answer.error})" if answer.error else "")
 
 
@@ -238,6 +241,8 @@ def _describe_unreachable(probe: Probe, answer: Answer) -> str:
 
 
 def _advice(route: Route, status: int) -> str:
+    if status == LOOP:
+        return f"; {LOOP_CURE}"
     longer = f"if it needs longer to start, raise the label {readiness.LABEL}"
     if route.health and not passes(status):
         return f": see its logs; {longer}"
