@@ -99,6 +99,7 @@ nav:
           - docs/reference/snapshots.md
           - docs/reference/clones.md
           - docs/reference/routes.md
+          - docs/reference/proxy-labels.md
           - docs/reference/dns-records.md
           - docs/reference/update-traffic.md
           - docs/reference/health-checks.md

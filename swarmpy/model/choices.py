@@ -125,6 +125,33 @@ FAILOVER = ChoiceKind(
     effect="it fails over on network storage even if its node may only be cut off",
     for_deployers=True,
 )
+LABEL_ROUTES = ChoiceKind(
+    name="label-routes",
+    scope="stack",
+    effect="its labels for other proxies are its routes, and are left out of its services",
+    for_deployers=True,
+)
+NO_LABEL_ROUTES = ChoiceKind(
+    name="no-label-routes",
+    scope="stack",
+    effect="its labels for other proxies are left out of its services, and make no routes",
+    for_deployers=True,
+)
+
+
+def _protection(text: str) -> str:
+    if not re.fullmatch(r"[!-~]{1,100}", text):
+        raise ValueError("it must be the name of a middleware, matcher or directive, as the error prints it")
+    return text
+
+
+SKIP_PROTECTION = ChoiceKind(
+    name="skip-protection",
+    scope="service",
+    effect="its routes go without {}, which its labels ask of another proxy",
+    parse=_protection,
+    for_deployers=True,
+)
 
 KINDS = {
     kind.name: kind
@@ -139,6 +166,9 @@ KINDS = {
         FAILOVER,
         ONE_FOLDER,
         OPTIONAL_SNAPSHOT,
+        LABEL_ROUTES,
+        NO_LABEL_ROUTES,
+        SKIP_PROTECTION,
     )
 }
 

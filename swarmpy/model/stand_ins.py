@@ -10,6 +10,11 @@ def for_variable(name: str, path: str) -> str:
     return f"unset-{_NUMBER}.invalid"
 
 
+def as_word(text: str) -> str:
+    """Return the text without the dots in its stand-ins, for where a dot would end a name."""
+    return text.replace(f"{_NUMBER}.", f"{_NUMBER}-")
+
+
 def occurs_in(text: str) -> bool:
     """Return whether the text may derive from such a value."""
     return _NUMBER in text

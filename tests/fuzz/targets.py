@@ -144,6 +144,8 @@ from swarmpy.model.labels import history as history_labels
 from swarmpy.model.labels.volumes import FROM_LABEL, parse_leave, parse_lenders
 from swarmpy.model.network import fixed, tunnels
 from swarmpy.model.objects import Blob, Cluster, Image, Repository, StackSettings
+from swarmpy.model.proxy_labels import protection, traefik_rules
+from swarmpy.model.proxy_labels import services as proxy_labels
 from swarmpy.model.route_probes import GRPC_HEALTH_PATH, Probe
 from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig
 from swarmpy.model.snapshots import Part
@@ -1777,6 +1779,64 @@ def route_flags(text: str) -> None:
         return
     assert settings_changes.with_routes(settings, ((service, one) for one in texts)) == settings
     assert not settings_changes.without_routes(settings, settings.routes).routes
+
+
+_RULES = _joined(
+    *("Host(`a.test`)", "PathPrefix(`/x`)", 'Path("/")', "Method(`GET`)", "Host(`a`, `*.b.test`)"),
+    *("&&", "||", "!", "(", ")", "`", ",", " ", "Host"),
+)
+
+
+@target(_RULES)
+def traefik_router_rules(text: str) -> None:
+    """Parentheses change nothing, and no negation is lost."""
+    with suppress(ValueError):
+        terms = traefik_rules.parse(text)
+        assert terms
+        assert traefik_rules.parse(f"({text})") == terms
+        assert all("!Host" in term.others for term in traefik_rules.parse(f"({text}) && !Host(`b`)"))
+
+
+_LABEL_KEYS = st.one_of(
+    st.builds(
+        "traefik.http.{}.{}".format,
+        st.sampled_from(["routers.a", "routers.b", "middlewares.a", "middlewares.b", "services.a"]),
+        st.sampled_from(
+            [
+                *("rule", "middlewares", "service", "priority", "entrypoints", "tls", "chain.middlewares"),
+                *("basicauth.users", "ipallowlist.sourcerange", "ratelimit.average", "ratelimit.period"),
+                *("redirectregex.regex", "redirectregex.replacement", "redirectscheme.scheme"),
+                *("stripprefix.prefixes", "headers.stsseconds", "loadbalancer.server.port", "é\n"),
+            ]
+        ),
+    ),
+    _joined(".reverse_proxy", ".handle", ".handle_path", ".basic_auth", ".redir", ".import", "_1", ".").map(
+        "caddy{}".format
+    ),
+    st.sampled_from(["caddy", "VIRTUAL_HOST", "VIRTUAL_PATH", "VIRTUAL_PORT", "VIRTUAL_DEST"]),
+)
+_LABEL_VALUES = _RULES | _joined(
+    *("a", "b", "a.test", "(a)", "@x", "/x", "*", "80", "all", "web", "https", "10.0.0.1/8", ",", " ", ";"),
+    *("{{upstreams 80}}", "https://a.test{uri}", "^https://(.*)", "https://www.${1}", "\x1b"),
+)
+
+
+@target(st.lists(st.dictionaries(_LABEL_KEYS, _LABEL_VALUES, max_size=8), max_size=2))
+def labels_for_other_proxies(services: list[dict[str, str]]) -> None:
+    """Any labels are read. Their routes are valid, and each gap can be printed and skipped."""
+    specs = []
+    for index, labels in enumerate(services):
+        container = {"Labels": labels, "Env": [f"{key}={text}" for key, text in labels.items()]}
+        specs.append(
+            service_view(json.dumps({"Name": f"s{index}", "TaskTemplate": {"ContainerSpec": container}}))
+        )
+    for name, sites in proxy_labels.read(specs).items():
+        served = tuple(site.route for site in sites if site.has_host)
+        assert not served or routes.parse(routes.format_routes(served)) == served
+        for gap in (gap for site in sites for gap in site.gaps):
+            assert (gap.name + gap.reason).isprintable()
+            command = shlex.split(protection.skip_command(name, [gap.name]))
+            assert choices.parse(command[-1]) == (choices.SKIP_PROTECTION, gap.name)
 
 
 @target(_joined(*choices.KINDS, "=", "/", "a", "..", "80", " ", "'", "\n"))

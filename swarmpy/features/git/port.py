@@ -14,6 +14,7 @@ from swarmpy.features.git.plan import deployment, preview_hosts, preview_routes,
 from swarmpy.features.git.plan.builds import Section
 from swarmpy.features.git.plan.remotes import Listing
 from swarmpy.features.stacks.plan import reading
+from swarmpy.features.stacks.plan.label_routes import choice, conversion
 from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.grants import Grant
@@ -75,6 +76,8 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     """By address, the service of each route from `--route`."""
     stack_settings: StackSettings | None = None
     """For a preview, what it takes from the settings of its parent."""
+    label_inputs: conversion.Inputs | None = None
+    """For a preview, what decides about its labels for other proxies."""
 
     @classmethod
     def of(cls, state: ClusterState, follow: Follow, settings: FollowSettings, commit: str) -> LoadOptions:
@@ -83,6 +86,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
         granted = (item for item in state.networks if owner.has_grant(Grant("network", item.name)))
         values, env = variables.stored(settings, previews=bool(follow.parent))
         override = stored.of(state, follow.parent or follow.id).override
+        inherited = preview_routes.inherited(state, follow) if follow.parent else None
         return cls(
             stack=follow.id,
             files=settings.files,
@@ -99,7 +103,8 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
             branch=follow.branch,
             grants=tuple(map(str, owner.grants)),
             routed=stored.routed(stored.of(state, follow.parent or follow.id)),
-            stack_settings=preview_routes.inherited(state, follow) if follow.parent else None,
+            stack_settings=inherited,
+            label_inputs=choice.inputs_of(state, inherited) if inherited else None,
             parent=follow.parent,
             is_preview=bool(follow.parent),
             deployed=deployment.deployed_specs(state, follow.id),

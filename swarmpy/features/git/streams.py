@@ -18,8 +18,11 @@ from swarmpy.features.git.plan.deployment import Request
 from swarmpy.features.git.port import Project
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.copies import references
+from swarmpy.features.stacks.plan.label_routes import choice
+from swarmpy.features.stacks.plan.label_routes.conversion import Outcome
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.ports import PrivatePorts, check_way_in
+from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.features.stacks.streams import find_local_networks, inspect_sources, with_external_volumes
 from swarmpy.model import compose_terms, decoding
 from swarmpy.model.errors import InvalidArgument
@@ -57,6 +60,7 @@ class CommitPlanner:
         self.warnings: list[str] = []
         """About the commit as a whole."""
         self.has_closed_ports = False
+        self.labels = choice.Decision(build.stack, Outcome())
         self.stack_settings: StackSettings | None = None
         """The settings that the last plan includes."""
 
@@ -73,6 +77,8 @@ class CommitPlanner:
             request = decoding.convert(project.request, Request)
         except msgspec.ValidationError as error:
             raise InvalidArgument(f"invalid stack: {error}") from None
+        if not self._follow.parent:  # the loader has converted a preview's
+            request = self._with_label_routes(request)
         for spec in request.services:
             with suppress(InvalidArgument):  # the plan reports it
                 self._mask.reveal_spec(service_view(compact_json(spec)))
@@ -84,6 +90,14 @@ class CommitPlanner:
                 now, self._state(), self._follow, request.services, project.sections
             )
         return request
+
+    def _with_label_routes(self, request: Request) -> Request:
+        networks = list(request.networks)
+        settings = stored.of(self._state(), self._follow.id)
+        may_ask = not self._build.run
+        self.labels = choice.decide(self._state(), settings, networks, request.services, may_ask=may_ask)
+        self._mask.reveal((*self.labels.outcome.names, *self.labels.flags, *self.labels.outcome.networks))
+        return msgspec.structs.replace(request, networks=tuple(networks))
 
     def close_ports(self, request: Request) -> list[str]:
         """Remove the ports that are meant for development, and return the notes. A preview has none."""
@@ -101,7 +115,7 @@ class CommitPlanner:
         logins = {} if self._follow.parent else self._settings.logins
         try:
             stack = deployment.checked_stack(
-                self._state(), user, request, logins, obstacles, built, self._build
+                self._state(), user, request, logins, obstacles, built, self._build, self.labels.outcome
             )
             survey = await inspect_sources(self._open_stream, self._state(), stack)
             state = self._state()
@@ -131,5 +145,7 @@ class CommitPlanner:
         for line in self._project.error.splitlines():
             obstacles.add_error("stack", stack, InvalidArgument(line))
         obstacles.has_stand_ins = self._project.has_stand_ins
+        if not self._build.run:
+            self.labels.report(obstacles)
         builds.find_obstacles(self._state(), user, self._project.sections, obstacles)
         return obstacles

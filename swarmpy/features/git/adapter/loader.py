@@ -8,6 +8,7 @@ from collections.abc import Container, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+import msgspec
 from msgspec.structs import replace
 
 from swarmpy import compose
@@ -31,6 +32,10 @@ from swarmpy.features.git.port import LoadOptions, Project
 from swarmpy.features.images.cli import dockerignore
 from swarmpy.features.stacks.cli import external
 from swarmpy.features.stacks.cli.request import describe_stack
+from swarmpy.features.stacks.plan.deploy import OptionalKeys
+from swarmpy.features.stacks.plan.label_routes import conversion
+from swarmpy.features.stacks.plan.label_routes.guard import with_protections
+from swarmpy.model import decoding
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.grants import CHECKOUT
 from swarmpy.model.labels import TEMPORARY_LABEL
@@ -68,7 +73,7 @@ def load(options: LoadOptions, ignored_folders: Container[str] = ()) -> tuple[Pr
         project = _load_files(options, env_files, problems)
         names += _names(project, options.stack)
         if options.is_preview:
-            _prepare_preview(project, options.parent, problems)
+            _prepare_preview(project, options, problems)
         _use_own_image_names(project, options)
         stack = _convert(project, options)
         with problems.noted():
@@ -177,8 +182,13 @@ def _load_files(options: LoadOptions, env_files: StoredEnvFiles, problems: Probl
 
 def _convert(project: compose.Project, options: LoadOptions) -> compose.Stack:
     stack = compose.convert(project, options.stack, options.routed.values())
-    if options.stack_settings:
-        preview_routes.apply(options.stack_settings, stack.services)
+    if options.stack_settings and options.label_inputs:
+        outcome = conversion.convert(options.label_inputs, stack.networks, stack.services)
+        for name, text in outcome.errors:
+            project.problems.add(compose.ComposeError(stack.locations[f"service/{name}"], text))
+        optional = decoding.convert(stack.optional, dict[str, OptionalKeys])
+        stack.optional = msgspec.to_builtins(outcome.optional_keys(optional))
+        preview_routes.apply(with_protections(options.stack_settings, outcome.protections), stack.services)
     return stack
 
 
@@ -239,7 +249,7 @@ def _limited(messages: list[str]) -> tuple[str, ...]:
     return (*messages[:MAX_MESSAGES], f"only {MAX_MESSAGES} of {len(messages)} such messages are shown")
 
 
-def _prepare_preview(project: compose.Project, parent: str, problems: Problems) -> None:
+def _prepare_preview(project: compose.Project, options: LoadOptions, problems: Problems) -> None:
     """Refuse the names that could be production's.
 
     A built image first gets its name in production. `_use_own_image_names` then redirects whatever names it.
@@ -250,6 +260,9 @@ def _prepare_preview(project: compose.Project, parent: str, problems: Problems) 
         problems.add(compose.ComposeError(definition.at(key), message))
         del definition[key]  # so that no grant is advised for it
 
+    if options.label_inputs and options.label_inputs.choice:  # the proxy's network becomes the preview's own
+        for network in filter(is_external, project.model.get("networks", {}).values()):
+            network.clear()
     for kind in ("networks", "volumes", "secrets", "configs"):
         for definition in project.model.get(kind, {}).values():
             if is_external(definition):
@@ -260,7 +273,7 @@ def _prepare_preview(project: compose.Project, parent: str, problems: Problems) 
         if NAME_KEY in service:
             refuse(service, NAME_KEY)
         if "build" in service:
-            service["image"] = sections.image_name(key, service, parent)
+            service["image"] = sections.image_name(key, service, options.parent)
 
 
 def _check_variables(

@@ -25,6 +25,7 @@ from swarmpy.features.git.plan.previews import LIFETIME, matching
 from swarmpy.features.git.plan.remotes import Listing, parse_url
 from swarmpy.features.git.port import GitPorts
 from swarmpy.features.stacks.plan import reading
+from swarmpy.features.stacks.plan.label_routes import choice
 from swarmpy.features.stacks.plan.settings import deployment, stored
 from swarmpy.model.commands import AnyCommand, FollowStack, RecordComposeReading, RequestPoll, UnfollowStack
 from swarmpy.model.kinds import SERVICE
@@ -58,13 +59,14 @@ class _Changes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     add_routes: tuple[str, ...] = ()
     remove_routes: tuple[str, ...] = ()
     read_as_compose: bool = False
+    label_routes: bool | None = None
     plan: bool = False
     """It is no query parameter, because an older daemon would ignore that and deploy."""
 
     @property
     def _setting_names(self) -> set[str]:
         names = set(self.settings)
-        if self.add_routes or self.remove_routes:
+        if self.add_routes or self.remove_routes or self.label_routes is not None:
             names.add("routes")
         if self.read_as_compose:
             names.add("reading")
@@ -329,7 +331,8 @@ def _commands(
     state: ClusterState, command: FollowStack, changes: _Changes, given: StackSettings
 ) -> list[AnyCommand]:
     """Return all that stores an accepted request, in order."""
-    commands: list[AnyCommand] = []
+    chosen = choice.of_flag(state, changes.label_routes)
+    commands: list[AnyCommand] = [*choice.commands(state, command.stack, chosen)]
     if changes.read_as_compose:
         reading.check_gate(state)  # the leader may be of the previous release
         commands.append(RecordComposeReading(stack=command.stack, is_complete=True))

@@ -116,6 +116,7 @@ def _changes(parsed: ParsedArgs) -> Json:
         "webhook": parsed.get_bool("webhook") if parsed.has("webhook") else None,
         "read_as_compose": parsed.get_bool("read-as-compose"),
         **({"plan": True} if parsed.get_bool("plan") else {}),
+        **({"label_routes": parsed.get_bool("label-routes")} if parsed.has("label-routes") else {}),
         "settings": settings,
         "limits": {field: parsed.values[flag] for flag, field in _LIMITS.items() if parsed.has(flag)},
         **{field: parsed.get_list(flag) for flag, field in _ROUTES.items() if parsed.has(flag)},

@@ -21,6 +21,7 @@ _FOLLOW_FLAGS = (
     Flag(
         "interval", DURATION, "Time between polls (default: 10s, or up to 1m with many stacks on one server)"
     ),
+    Flag("label-routes", BOOL, "From now on, make routes of the labels for Traefik and other proxies"),
     Flag("plan", BOOL, "Show what the newest commit would change or lacks, without storing or building"),
     Flag("preview-domain", STRING, "Serve each preview at BRANCH.DOMAIN"),
     Flag("preview-env-file", LIST, "Store the variables of this local file for the previews"),

@@ -28,6 +28,7 @@ from swarmpy.features.git.streams import CommitPlanner
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan import temporary
+from swarmpy.features.stacks.plan.label_routes import choice
 from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.features.stacks.plan.settings.stored import differ
 from swarmpy.features.stacks.streams import (
@@ -312,6 +313,8 @@ class Deployment:
                 f"its changes exceed the {stored.MAX_BYTES >> 10} KiB that a release holds: split the stack"
             )
         removed = tuple(step.id for step in rest if (step.kind, step.action) == ("service", "remove"))
+        for command in choice.commands(self._leader.state, self._follow.id, self._planner.labels.choice):
+            await self._leader.submit_for(_caller(user), command)
         for step in first:
             await self._prepare(user, step, removed)
         last = history.latest(self._leader.state, self._follow.id)

@@ -12,6 +12,8 @@ from swarmpy.features.git.plan import manual, paths, replacements
 from swarmpy.features.stacks.plan import access, port_ranges, temporary
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import File, FileKind, render_step
+from swarmpy.features.stacks.plan.label_routes.choice import with_outcome
+from swarmpy.features.stacks.plan.label_routes.conversion import Outcome
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model import step_report
@@ -150,6 +152,7 @@ def checked_stack(
     obstacles: Obstacles | None = None,
     built: Collection[str] = (),
     build: Build | None = None,
+    labels: Outcome | None = None,
 ) -> stacks.Stack:
     """Return the planner's input. What the files no longer have is pruned.
 
@@ -174,6 +177,8 @@ def checked_stack(
         optional=request.optional,
         user=user,
     )
+    if labels is not None:
+        stack = with_outcome(stack, labels)
     obstacles = obstacles or Obstacles(name, request.locations)
     stack = port_ranges.with_free_ports(state, paths.resolve(state, stack, obstacles))
     if build and build.run:

@@ -25,7 +25,7 @@ def inherited(state: ClusterState, preview: Follow) -> StackSettings:
 
 def apply(settings: StackSettings, services: list[Json]) -> None:
     """Change the specs in place. They go on naming what is lifted, or the preview would keep that."""
-    if not settings.routes:
+    if not (settings.routes or settings.protections):
         return
     texts = {spec["Name"]: compact_json(spec) for spec in services}
     settings, merged = specs.apply(ClusterState(), settings, texts, "commit")

@@ -8,6 +8,7 @@ from swarmpy.features.routes.plan import (
     health_admission,
     health_problems,
     metrics,
+    open_routes,
     problems,
 )
 from swarmpy.model.objects import Service
@@ -39,6 +40,6 @@ RULES = Rules(
     notes=(_notes, health_problems.health_notes),
     explainers=(_explain,),
     gauges=(metrics.certificate_gauges,),
-    problems=(problems.route_problems, health_problems.health_problems),
+    problems=(problems.route_problems, health_problems.health_problems, open_routes.problems),
     risks=(bypass.risks,),
 )

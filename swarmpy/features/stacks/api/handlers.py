@@ -21,6 +21,7 @@ from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_a
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan import kept_images, port_ranges, ports, reading, temporary
 from swarmpy.features.stacks.plan.deploy.model import render_step
+from swarmpy.features.stacks.plan.label_routes import choice
 from swarmpy.features.stacks.plan.settings import defaults, deployment, stored
 from swarmpy.features.stacks.plan.settings.report import choice_items
 from swarmpy.features.stacks.streams import (
@@ -30,6 +31,7 @@ from swarmpy.features.stacks.streams import (
     with_hidden_files,
     with_layer_databases,
 )
+from swarmpy.model.choices import LABEL_ROUTES
 from swarmpy.model.commands import ChooseOverride, CreateNetwork, RecordComposeReading
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import OverrideChoice, Release
@@ -46,6 +48,7 @@ from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.lookup.choices import is_chosen
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
@@ -96,6 +99,7 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     add_routes: tuple[str, ...] = ()
     remove_routes: tuple[str, ...] = ()
     """The values of `--route` and `--route-rm`."""
+    label_routes: bool | None = None
     run: str = ""
     needed: frozenset[str] = frozenset()
     """For `swarmpy run`, the names of its service and of that one's dependencies. No others are added."""
@@ -134,7 +138,9 @@ class StacksApi:
         whole = await self._context.unfiltered_control().read_state()
         items = (*deployment.listed(state, name), *defaults.listed(whole, name), *choice_items(state, name))
         listed = [item._asdict() for item in items]
-        return render.json_response({"settings": listed, "routed": stored.routed(stored.of(state, name))})
+        routed = stored.routed(stored.of(state, name))
+        label_routes = is_chosen(state, LABEL_ROUTES, name)
+        return render.json_response({"settings": listed, "routed": routed, "label_routes": label_routes})
 
     async def check(self, request: web.Request) -> web.Response:
         """Before a stack's images are built, report all that it lacks, and prepare the release."""
@@ -163,6 +169,7 @@ class StacksApi:
         obstacles.has_stand_ins = params.is_incomplete
         if params.run:
             local_node = self._context.local.view().node_id
+            stack, _ = choice.apply(state, stack, stored.of(state, stack.name), may_ask=False)
             stack = temporary.narrowed(state, stack, params.run, params.needed, local_node)
         else:
             with plain_errors():
@@ -172,6 +179,10 @@ class StacksApi:
                 settings = deployment.with_override(state, settings, params.override)
                 if params.reading_is_complete:
                     reading.check_gate(state)
+                chosen = choice.of_flag(state, params.label_routes)
+            stack, labels = choice.apply(state, stack, settings, choice=chosen)
+            stack = replace(stack, label_choice=labels.choice)
+            labels.report(obstacles)
             stack = port_ranges.with_free_ports(state, stack)
             stack = kept_images.applied(state, stack)
             stack = deployment.apply(state, stack, settings, "deploy")
@@ -222,6 +233,8 @@ class StacksApi:
                 changes = sum(step.command is not None or step.kind == "directory" for step in steps)
                 await audit(request, stack=stack.name, changes=changes)
                 await self._record_reading(stack.name, params)
+                for command in choice.commands(state, stack.name, stack.label_choice):
+                    await self._context.submit(command)
                 number = await shielded(self._apply(state, stack, params, steps, applied))
                 await self._record_reading(stack.name, params)  # services created outside a release end it
                 await self._record_choice_of_run(state, stack.name, params)

@@ -129,6 +129,8 @@ def deploy(parsed: ParsedArgs) -> int:
     routed = {spec["Name"] for spec in stack.services if spec.get("Labels", {}).get(ROUTES_LABEL)}
     routed.update(f"{name}_{key}" for key in flagged)
     routed.update(item["service"] for item in settings["settings"] if item["kind"] == "route")
+    if parsed.get_bool("label-routes") or settings.get("label_routes"):
+        routed.update(step["name"] for step in _deployed(steps))
     if routed:
         urls.print_urls(client, routed, wait=not parsed.get_bool("detach"))
     if unchecked:
@@ -406,6 +408,7 @@ def _route_fields(parsed: ParsedArgs) -> dict[str, Any]:
         "Prune": parsed.get_bool("prune"),
         "AddRoutes": parsed.get_list("route"),
         "RemoveRoutes": parsed.get_list("route-rm"),
+        "LabelRoutes": parsed.get_bool("label-routes") if parsed.has("label-routes") else None,
     }
 
 

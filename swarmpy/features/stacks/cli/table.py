@@ -42,6 +42,7 @@ _DEPLOY_FLAGS = (
         "build", BOOL, "Build the images of the `build` sections on the manager, and push them to the cluster"
     ),
     Flag("detach", BOOL, "Exit immediately instead of waiting for the services to converge", short="d"),
+    Flag("label-routes", BOOL, "From now on, make routes of the labels for Traefik and other proxies"),
     Flag("plan", BOOL, "Show what would change and restart, without applying it"),
     Flag("prune", BOOL, "Remove the services, secrets and configs that are no longer in the file"),
     Flag("quiet", BOOL, "Suppress progress output", short="q"),

@@ -27,6 +27,12 @@ class Obstacles:
         """Whether the specs have stand-ins for missing variables. What depends on those is not reported."""
         self.local_networks: Mapping[str, set[str]] = {}
         """By the name of a new network, the IDs of the nodes whose Engines have another of that name."""
+        self.label_routed: Container[str] = ()
+        """The services whose routes come from labels for other proxies."""
+        self.question: tuple[str, ...] = ()
+        """The lines of a choice that the owner must make. The other obstacles assume its first answer."""
+        self.hint = ""
+        """A line for a list of obstacles, about a way to avoid several."""
 
     def add_error(self, kind: str, name: str, error: ClusterError) -> None:
         """Note what no grant would help with."""
@@ -56,7 +62,10 @@ class Obstacles:
         key = compose_terms.key_of(kind, need.field)
         if own is None or key == need.field:
             return need.field
-        for written in (key, _SYNONYMS.get(key, key)):
+        keys = [key, _SYNONYMS.get(key, key)]
+        if key == "x-routes" and name in self.label_routed:
+            keys = ["labels", "deploy.labels", "environment", "env_file"]
+        for written in keys:
             top = written.partition("[")[0].partition(".")[0]
             if where := self.locations.get(f"{kind}/{name}/{top}"):
                 file, _, line = where.rpartition(":")
@@ -80,7 +89,9 @@ class Obstacles:
         """Raise StackError if anything was noted. Several obstacles get a line each."""
         needs = specs.distinct(need for _, _, need in self._needs)
         listed = list(self._listed(needs))
-        if len(listed) + len(self._errors) > 1:
+        if self.question and not (listed or self._errors):
+            raise StackError("stack", self._stack, InvalidArgument("\n".join(self.question)))
+        if self.question or len(listed) + len(self._errors) > 1:
             is_denied = needs or any(isinstance(one.error, PermissionDenied) for one in self._errors)
             kind = PermissionDenied if is_denied else InvalidArgument
             raise StackError("stack", self._stack, kind(self._listing(listed, needs)))
@@ -103,10 +114,15 @@ class Obstacles:
     def _listing(self, listed: list[tuple[str, str, Need]], needs: list[Need]) -> str:
         errors = [self._line(one.kind, one.name, one.error.message) for one in self._errors]
         grants = [self._line(kind, name, specs.describe(need)) for kind, name, need in listed]
+        question = []
+        if self.question:
+            question = [f"- {self.question[0]}", *self.question[1:], "  The rest assumes the first of these."]
         lines = [
-            f"{len(errors) + len(grants)} things are missing or refused",
+            f"{len(errors) + len(grants) + len(question[:1])} things are missing or refused",
+            *question,
             *specs.limited(errors),
             *specs.limited(grants),
+            self.hint,
             self.remedy(needs),
         ]
         return "\n".join(line.replace("\n", "\\n") for line in lines if line)

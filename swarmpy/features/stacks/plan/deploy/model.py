@@ -12,7 +12,7 @@ from swarmpy.model.bundles import Entry
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels.dependencies import MAX_DEPENDENCIES
 from swarmpy.model.limits import MAX_ALIASES, MAX_PORTS
-from swarmpy.model.objects import StackSettings, User
+from swarmpy.model.objects import RouteOptions, StackSettings, User
 from swarmpy.model.specs.base import UInt32
 from swarmpy.model.streams.bind_sources import Source
 
@@ -146,6 +146,10 @@ class Stack:
     """The services that keep their digest whatever their tag means now."""
     settings: StackSettings | None = None
     """The settings that `services` include, as the release leaves them."""
+    label_protections: Mapping[str, RouteOptions] = field(default_factory=dict)
+    """By address, what routes get from labels for other proxies."""
+    label_choice: str = ""
+    """The choice about those labels that the deployment stores."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy.model import Remarks, Stack, StackError
+from swarmpy.features.stacks.plan.label_routes.guard import with_protections
 from swarmpy.features.stacks.plan.settings import report, stored
 from swarmpy.model.commands import ChooseOverride, Result
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -135,6 +136,7 @@ def apply(
 
     Unless it `is_whole`, more of its services may follow, as they do from Docker's CLI.
     """
+    settings = with_protections(settings, stack.label_protections)
     if (clone := state.clones.get(stack.name)) is not None:
         settings = hosts.protected(clone, settings)
         stack = adapt.adapt(state, clone, stack, settings)

@@ -11,9 +11,10 @@ from msgspec.structs import replace
 from swarmpy.features.stacks.plan import ports
 from swarmpy.features.stacks.plan.copies.hosts import with_password
 from swarmpy.features.stacks.plan.deploy.model import Stack, StackError
+from swarmpy.features.stacks.plan.label_routes.guard import with_protections
 from swarmpy.features.stacks.plan.settings import deployment, report, stored
 from swarmpy.model import commands as c
-from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import NAMESPACE_LABEL, routes
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.objects import Service, StackSettings
@@ -26,6 +27,7 @@ from swarmpy.plan.releases.route_protection import exposed_route
 from swarmpy.plan.settings import changes, specs
 from swarmpy.plan.settings.routes import protections, with_options
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.stacks.plan.label_routes import choice, edits
 
 Admit = Callable[[c.AnyCommand], Admitted]
 
@@ -37,9 +39,16 @@ def admit(now: int, state: ClusterState, inner: Admit, command: c.AnyCommand) ->
     sent = service_view(command.spec)
     stack = sent.labels.get(NAMESPACE_LABEL, "")
     old = state.services.get(command.service) if isinstance(command, c.UpdateService) else None
-    if not stack or specs.has_invalid_routes(sent) or (old and history.stack_of(old) != stack):
+    is_rollback = isinstance(command, c.UpdateService) and bool(command.rollback)
+    if specs.has_invalid_routes(sent):
         return inner(command)
-    if old and isinstance(command, c.UpdateService) and command.rollback:
+    if not stack or (old and history.stack_of(old) != stack):
+        if is_rollback or not sent.routes:
+            return inner(command)
+        text, notes, _ = edits.protected(state, command.spec, old.requested.view if old else None)
+        made, result = inner(replace(command, spec=text))
+        return made, replace(result, warnings=(*result.warnings, *notes))
+    if old and isinstance(command, c.UpdateService) and is_rollback:
         settings, admitted, notes = _roll_back(now, state, command, old, inner)
     elif old and sent.task_template.runtime:
         settings, text, notes = _edit(state, old.requested.view, command.spec)
@@ -53,12 +62,12 @@ def admit(now: int, state: ClusterState, inner: Admit, command: c.AnyCommand) ->
 
 def _edit(state: ClusterState, old: ServiceSpec, text: str) -> tuple[StackSettings, str, list[str]]:
     """A label that merely omits a protection does not lift it."""
+    text, notes, lifted = edits.protected(state, text, old)
     sent = service_view(text)
     stack = sent.labels[NAMESPACE_LABEL]
     earlier = {route.address: route for route in old.routes}
     lifts = routes.lifts_of(sent.labels)
     found = []
-    notes: list[str] = []
     for route in routes.routes_of(sent.labels):
         had = protections(earlier.get(route.address, route))
         kept = {key: had[key] for key in had if key not in (*protections(route), *lifts[route.address])}
@@ -74,7 +83,8 @@ def _edit(state: ClusterState, old: ServiceSpec, text: str) -> tuple[StackSettin
     check_forward_auth(state, service_view(text))
     others = (spec for spec in specs.running_specs(state, stack).values() if spec.name != old.name)
     shared = {route.address for spec in others for route in spec.routes}
-    return changes.with_edit(stored.of(state, stack), old, service_view(text), shared), text, notes
+    settings = changes.with_edit(stored.of(state, stack), old, service_view(text), shared)
+    return with_protections(settings, lifted), text, notes
 
 
 def _check_users_change(old: Route | None, new: Route, clone: str) -> None:
@@ -90,10 +100,11 @@ def _check_users_change(old: Route | None, new: Route, clone: str) -> None:
 def _deploy(state: ClusterState, name: str, text: str) -> tuple[StackSettings, str, list[str]]:
     view = service_view(text)
     settings = stored.of(state, name)
+    stack, decision = choice.apply(state, Stack(name, services=((text, ""),)), settings, may_ask=False)
+    if decision.outcome.errors:
+        raise InvalidArgument(decision.outcome.errors[0][1])
     try:
-        stack = deployment.apply(
-            state, Stack(name, services=((text, ""),)), settings, "deploy", is_whole=False
-        )
+        stack = deployment.apply(state, stack, settings, "deploy", is_whole=False)
     except StackError as error:
         raise error.error from None
     if settings.closes_ports:

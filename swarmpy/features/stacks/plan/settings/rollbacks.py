@@ -5,8 +5,9 @@ import dataclasses
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import ports
-from swarmpy.features.stacks.plan.deploy.model import Remarks, Stack
+from swarmpy.features.stacks.plan.deploy.model import Remarks, Stack, StackError
 from swarmpy.features.stacks.plan.settings import deployment, report, stored
+from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.labels.routes import PROTECTIONS
 from swarmpy.model.objects import Release, RouteSetting, StackSettings
@@ -18,6 +19,7 @@ from swarmpy.plan.settings import specs
 from swarmpy.plan.settings.routes import NO_SETTING
 from swarmpy.state.changes import Delete
 from swarmpy.state.cluster_state import ClusterState
+lazy from swarmpy.features.stacks.plan.label_routes import choice
 
 
 def apply(state: ClusterState, target: Release, stack: Stack, *, keeps_counts: bool) -> Stack:
@@ -33,6 +35,8 @@ def apply(state: ClusterState, target: Release, stack: Stack, *, keeps_counts: b
         stops = {name: count for name, count in settings.replicas.items() if not count}
         settings = replace(settings, replicas=counts | stops)
     actual = _texts(state, target)
+    if not previous:
+        stack = _with_label_protections(state, stack, settings)
     applied = _with_renamed_services(state, stack, settings, actual)
     assert applied.settings is not None
     settings = replace(applied.settings, routes=settings.routes)
@@ -62,6 +66,18 @@ def before_failure(state: ClusterState, stack: str) -> Release | None:
     if last.state != "failed" or not last.atomic:
         return None
     return next((one for one in reversed(earlier) if one.specs), None)
+
+
+def _with_label_protections(state: ClusterState, stack: Stack, settings: StackSettings) -> Stack:
+    """Check the routes that `stack follow` has stored, and that no commit has been deployed with."""
+    served = {one.address for spec in specs.running_specs(state, stack.name).values() for one in spec.routes}
+    pending = {address for address, one in settings.routes.items() if one.service} - served
+    if not pending or choice.stored(state, stack.name):
+        return stack
+    stack, decision = choice.apply(state, stack, settings, may_ask=False)
+    for name, text in decision.outcome.errors:
+        raise StackError("service", name, InvalidArgument(text))
+    return stack
 
 
 def _texts(state: ClusterState, release: Release) -> dict[str, str]:

@@ -1,0 +1,87 @@
+"""Gives routes the protection that their service's labels ask of another proxy, or refuses them."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from swarmpy.model.labels import routes
+from swarmpy.model.labels.routes import Route
+from swarmpy.model.objects import RouteOptions, StackSettings
+from swarmpy.model.proxy_labels import protection
+from swarmpy.model.proxy_labels.sites import Gap, Site
+
+UNSEEN = (
+    "entry points and nginx-proxy's password files are not in the labels, so they carry no protection over: "
+    "if the other proxy has one there, give the route basic-auth or allow"
+)
+
+
+@dataclass
+class Guard:
+    """Collects what the routes of one service get, and what they lack."""
+
+    service: str
+    sites: Sequence[Site]
+    skipped: Collection[str]
+    running: Mapping[str, Route]
+    """The routes that the service has now, by address."""
+    checks_all: bool = False
+    """Whether those are checked too. If the service keeps its labels, `status` reports them instead."""
+    protections: dict[str, RouteOptions] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list)
+    gaps: dict[Gap, str] = field(default_factory=dict)
+    """Each with the first address that lacks it."""
+
+    def check(self, route: Route, siblings: Sequence[Route], own: RouteOptions) -> None:
+        """Check a route. `own` has the protections that its owner gave it, with no values for a lift."""
+        before = self.running.get(route.address)
+        is_checked = self.checks_all or before is None
+        if before is None and not route.redirect and UNSEEN not in self.warnings:
+            self.warnings.append(UNSEEN)
+        for demand in protection.demands(route, siblings, self.sites, self.skipped):
+            address = demand.route.address
+            is_below = address != route.address
+            present = protection.values_of(self.running.get(address, demand.route))
+            found: RouteOptions = {key: () for key, values in own.items() if not values and not is_below}
+            for key, values in demand.options.items():
+                is_settled = key in own and not (is_below and own[key])
+                if (is_checked or key in present) and not is_settled:
+                    found[key] = values
+            if found:
+                self.protections[address] = found
+            if is_checked and not own:
+                self.gaps |= {gap: address for gap in demand.gaps if gap not in self.gaps}
+            if demand.options and demand.route.path != "/" and address not in self.running:
+                self._warn_of_prefix(demand.route, siblings)
+
+    def _warn_of_prefix(self, route: Route, siblings: Sequence[Route]) -> None:
+        above = routes.serving([one for one in siblings if one.address != route.address], route)
+        if above is not None and not above.is_protected:
+            self.warnings.append(
+                f"route {route.address} protects that path and those below it. Unlike in the other proxy, "
+                f"that does not include {route.path}.php or {route.path.upper()}: give such a path a route"
+            )
+
+    @property
+    def errors(self) -> list[str]:
+        """Why the routes are refused."""
+        return [
+            f"route {address} cannot apply {gap.name} from its labels ({gap.reason}), which may keep "
+            "visitors out. Give the route basic-auth, allow or forward-auth, or go without by running: "
+            f"{protection.skip_command(self.service, [gap.name])}"
+            for gap, address in self.gaps.items()
+        ]
+
+
+def own_options(route: Route, lifts: Iterable[str]) -> RouteOptions:
+    """Return `own` for a route whose text names these lifts."""
+    return {key: () for key in lifts if key in protection.KEYS} | protection.values_of(route)
+
+
+def with_protections(settings: StackSettings, found: Mapping[str, RouteOptions]) -> StackSettings:
+    """Return the settings with `Guard.protections`. Like a file's, they yield to flags and to `x-routes`."""
+    if not found:
+        return settings
+    merged = {address: settings.protections.get(address, {}) | options for address, options in found.items()}
+    return replace(settings, protections=settings.protections | merged)

@@ -1,0 +1,87 @@
+"""Which protection a route owes to its service's labels for other proxies."""
+
+import shlex
+from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
+
+from swarmpy.model.choices import SKIP_PROTECTION
+from swarmpy.model.labels import routes
+from swarmpy.model.labels.routes import Route
+from swarmpy.model.proxy_labels.sites import Gap, Site
+
+KEYS = ("allow", "basic-auth", "forward-auth")
+"""The options that can stand in for a gap. `deny` leaves a route open to nearly everyone."""
+
+
+class Demand(NamedTuple):
+    """What the labels ask for at a route's address, or at a path below it."""
+
+    route: Route
+    """The route at that path, without protections."""
+    options: dict[str, tuple[str, ...]]
+    gaps: tuple[Gap, ...]
+
+
+def values_of(route: Route) -> dict[str, tuple[str, ...]]:
+    """Return those of the `KEYS` that the route has."""
+    pairs = routes.options_of(route)
+    found = {key: tuple(value for other, value in pairs if other == key) for key in KEYS}
+    return {key: values for key, values in found.items() if values}
+
+
+def demands(
+    route: Route, siblings: Sequence[Route], sites: Sequence[Site], skipped: Collection[str]
+) -> Iterator[Demand]:
+    """Yield the demands on a route. `siblings` are all routes that may take requests from it, with itself.
+
+    Where the labels serve nothing at its path, it leads past all of their sites, so the guarded one counts.
+    """
+    if route.redirect:
+        return
+    bare = route._replace(allow=(), basic_auth=())
+    by_path = {site.route.path: site.having(host=route.host) for site in _standing_for(route.host, sites)}
+    above = routes.serving([site.route for site in by_path.values()], route)
+    own = (
+        by_path[above.path] if above else max(by_path.values(), key=lambda one: one.is_guarded, default=None)
+    )
+    found = [(route.path, own)] if own else []
+    for path, site in by_path.items():
+        if site is not own and routes.serving(siblings, site.route) == route:
+            found.append((path, site))
+    for path, site in found:
+        options = {key: values for key, values in values_of(site.route).items() if key not in skipped}
+        gaps = tuple(gap for gap in site.gaps if gap.name not in skipped)
+        if options or gaps:
+            yield Demand(bare._replace(path=path), options, gaps)
+
+
+def _standing_for(host: str, sites: Sequence[Site]) -> list[Site]:
+    """Return the sites for any host, and for the one that most likely stands for `host`. The last counts."""
+    served = [site for site in sites if not site.route.redirect]
+    general = [site for site in served if not site.has_host]
+    named = [site for site in served if site.has_host]
+
+    def likeness(site: Site) -> tuple[bool, bool]:
+        return site.route.host.partition(".")[0] == host.partition(".")[0], site.is_guarded
+
+    if chosen := routes.best_host(host, {site.route.host for site in named}):
+        general = [
+            site._replace(gaps=tuple(gap for gap in site.gaps if gap.name.lower() != "hostregexp"))
+            for site in general
+        ]
+    elif named:
+        chosen = max(named, key=likeness).route.host
+        if general and not any(site.is_guarded for site in named if site.route.host == chosen):
+            return [site for site in named if site.route.host == chosen] + general
+    return general + [site for site in named if site.route.host == chosen]
+
+
+def has_own(route: Route, demand: Demand) -> bool:
+    """Return whether the route has a protection that does not come from the labels."""
+    return any(demand.options.get(key) != values for key, values in values_of(route).items())
+
+
+def skip_command(service: str, names: Collection[str]) -> str:
+    """Return the command by which a service's routes go without these."""
+    choices = (f"{SKIP_PROTECTION.name}={name}" for name in dict.fromkeys(names))
+    return shlex.join(["swarmpy", "set", service, *choices])

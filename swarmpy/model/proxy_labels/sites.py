@@ -1,0 +1,116 @@
+"""What the readers of all proxies return."""
+
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from ipaddress import ip_network
+from typing import Any, NamedTuple
+
+from swarmpy.model import stand_ins
+from swarmpy.model.labels import routes
+from swarmpy.model.labels.routes import ANY_HOST, OFF, Route
+
+MAX_NAME_LENGTH = 100
+MAX_SITES = 500
+"""For one service. Any more are one gap."""
+UNSUPPORTED = "routes have no such option"
+
+
+class Gap(NamedTuple):
+    """A middleware, matcher, directive or variable that no route can apply, and why."""
+
+    name: str
+    reason: str = UNSUPPORTED
+
+
+def gap(name: str, reason: str = UNSUPPORTED) -> Gap:
+    """Return a gap whose name can be printed, and given to `swarmpy set`."""
+    return Gap(re.sub(r"[^!-~]", "?", name[:MAX_NAME_LENGTH]) or "?", reason)
+
+
+class Site(NamedTuple):
+    """One address at which a proxy serves a service. Its host is ANY_HOST if the labels name none."""
+
+    service: str
+    route: Route = Route(ANY_HOST)
+    gaps: tuple[Gap, ...] = ()
+
+    @property
+    def has_host(self) -> bool:
+        """Whether it can become a route."""
+        return self.route.host != ANY_HOST
+
+    @property
+    def is_guarded(self) -> bool:
+        """Whether the proxy may refuse some clients."""
+        return self.route.is_protected or bool(self.gaps)
+
+    def having(self, **fields: Any) -> Site:
+        """Return it with other values for fields of its route."""
+        return self._replace(route=self.route._replace(**fields))
+
+    def lacking(self, name: str, reason: str = UNSUPPORTED) -> Site:
+        """Return it with another gap."""
+        return self._replace(gaps=tuple(dict.fromkeys((*self.gaps, gap(name, reason)))))
+
+    def with_option(self, name: str, key: str, values: Iterable[str], reason: str = UNSUPPORTED) -> Site:
+        """Return it with an option in the syntax of routes, or with the gap `name` if that is invalid."""
+        pairs = [(key, value) for value in values]
+        field = key.replace("-", "_")
+        is_lift = (key, routes.RESTRICTIONS.get(key)) in pairs
+        if key in routes.PROTECTIONS and getattr(self.route, field):
+            return self.lacking(name, f"a route has only one {key}")
+        if pairs and not is_lift:
+            with suppress(ValueError):
+                return self.having(**{field: getattr(routes.from_options([("host", "a"), *pairs]), field)})
+        if any(stand_ins.occurs_in(value) for _, value in pairs):
+            reason = f"its value is {stand_ins.for_variable('', '')}"  # which is not reported
+        return self.lacking(name, reason)
+
+    def with_users(self, name: str, entries: Iterable[str]) -> Site:
+        """Return it with these USER:HASH entries."""
+        reason = "routes take only hashes from 'openssl passwd -6', or bcrypt up to cost 8"
+        return self.with_option(name, "basic-auth", entries, reason)
+
+    def with_networks(self, name: str, texts: Iterable[str]) -> Site:
+        """Return it for clients from these networks only. An address in a network stands for all of it."""
+        networks = list(texts)
+        with suppress(ValueError):
+            networks = [str(ip_network(text, strict=False)) for text in networks]
+        return self.with_option(name, "allow", networks, "its networks are not valid")
+
+    def on_host(self, text: str) -> Site:
+        """Return it for this host. One that no route can have, such as an IP address, names none."""
+        with suppress(ValueError):
+            return self.having(host=routes.parse_host(text))
+        return self
+
+
+def combined(sites: Iterable[Site]) -> list[Site]:
+    """Return one site for each service and address, with the protections and gaps of all that it stands for.
+
+    One for plain HTTP gives way to one for HTTPS, to which the route redirects.
+    """
+    groups: dict[tuple[str, str], list[Site]] = {}
+    for site in sites:
+        groups.setdefault((site.service, site.route.address), []).append(site)
+    result = []
+    for group in groups.values():
+        candidates = [site for site in group if site.route.tls != OFF] or group
+        first, *others = sorted(candidates, key=lambda site: bool(site.route.redirect))
+        for other in others:
+            gaps = tuple(dict.fromkeys(first.gaps + other.gaps))
+            first = first._replace(route=routes.inherit(first.route, other.route), gaps=gaps)
+            if other.route.redirect and not first.route.redirect:
+                first = first.lacking("redirect", "a route cannot both redirect and serve")
+        result.append(first)
+    return _with_one_certificate(result)
+
+
+def _with_one_certificate(sites: list[Site]) -> list[Site]:
+    """Give each host one value of `tls`. No public authority certifies localhost."""
+    modes = {site.route.host: site.route.tls for site in sites if site.route.tls != OFF}
+    for host in modes:
+        if host.rpartition(".")[2] == "localhost":
+            modes[host] = routes.INTERNAL
+    return [site.having(tls=modes.get(site.route.host, OFF)) for site in sites]
