@@ -1,9 +1,11 @@
 """The desired configuration of a node's HTTP proxy."""
 
+import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 
-from swarmpy.model.labels.routes import Route, Settings
+from swarmpy.model.labels.routes import ANY_HOST, AUTO, OFF, Route, Settings
 
 CANARY_SUFFIX = ".canary"
 """Ends the name of the backend for a route's canary tasks."""
@@ -43,7 +45,7 @@ class CanaryServers:
 
 @dataclass(frozen=True, slots=True)
 class Backend:
-    """A route and its tasks. `name` is unique, and stays the same while the service has the route."""
+    """A route and its tasks. `name` is the route's; see `route_name`."""
 
     name: str
     service: str
@@ -66,6 +68,13 @@ class Backend:
     authenticator: str = ""
     """The one of `ProxyConfig.authenticators` that its `forward-auth` asks, or "" if there is none."""
     is_authenticator: bool = False
+    aliases: tuple[Route, ...] = ()
+    """The service's later routes that share the backend; see `by_backend`."""
+
+    @property
+    def routes(self) -> tuple[Route, ...]:
+        """All routes that lead to it."""
+        return (self.route, *self.aliases)
 
     @property
     def pools(self) -> dict[str, tuple[Server, ...]]:
@@ -84,6 +93,37 @@ class Backend:
         if self.canary is None or not self.canary.servers:
             return NO_REQUESTS
         return self.canary.percent if self.servers or not self.canary.percent else ALL_REQUESTS
+
+
+@lru_cache(maxsize=20_000)
+def route_name(service: str, route: Route) -> str:
+    """Return SERVICE:HASH, where the hash stands for the route's host and path."""
+    return f"{service}:{hashlib.blake2b(route.address.encode(), digest_size=6).hexdigest()}"
+
+
+def by_backend(routes: Iterable[Route]) -> list[list[Route]]:
+    """Group a service's routes, in their order, by the backend that they share.
+
+    Routes share one if they differ only in their host, its certificate and the host that they redirect to.
+    """
+    groups: dict[Route, list[Route]] = {}
+    for route in routes:
+        groups.setdefault(_backend_options(route), []).append(route)
+    return list(groups.values())
+
+
+@lru_cache(maxsize=20_000)
+def _backend_options(route: Route) -> Route:
+    """Return what a backend's rules depend on. HAProxy has one queue and one realm for each backend."""
+    if route.max_requests or route.basic_auth or route.host == ANY_HOST:
+        return route
+    return route._replace(
+        host="wildcard" if route.host.startswith("*") else "exact",
+        tls=OFF if route.tls == OFF else AUTO,
+        secret="",
+        redirect=route.redirect and "any",
+        after="",
+    )
 
 
 def changed_backends(old: Iterable[Backend], new: Iterable[Backend]) -> tuple[list[Backend], list[Backend]]:

@@ -14,9 +14,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from swarmpy.adapters.linux.netns import run_in_netns
-from swarmpy.features.routes.plan.proxy import backend_name
 from swarmpy.model.labels.routes import Settings, parse
-from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig, Server
+from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig, Server, by_backend, route_name
 
 TASKS = {"t1": 8001, "t2": 8002, "t3": 8003}
 DEAD = "dead"
@@ -41,14 +40,16 @@ def config(routes: dict[str, str], certificates=None, version=1, node=None, **se
     def servers(tasks):
         return tuple(Server(task, address_of(task), TASKS.get(task, 9)) for task in tasks.split())
 
-    def backend(route, tasks):
+    def backend(tasks, route, *aliases):
         stable, _, rest = tasks.partition("|")
         percent, _, canaries = rest.partition("%")
         canary = CanaryServers(version, int(percent), servers(canaries)) if rest else None
-        name = backend_name("web", route)
-        return Backend(name, "web", route, servers(stable), canary)
+        name = route_name("web", route)
+        return Backend(name, "web", route, servers(stable), canary, aliases=aliases)
 
-    backends = (backend(route, tasks) for label, tasks in routes.items() for route in parse(label))
+    backends = (
+        backend(tasks, *group) for label, tasks in routes.items() for group in by_backend(parse(label))
+    )
     return ProxyConfig(Settings(**settings), tuple(backends), certificates, **node or {})
 
 

@@ -60,7 +60,8 @@ async def refused(replies, count):
 
 async def test_stalled_uploads_are_limited_and_leave_room_for_others(site, sockets, monkeypatch):
     monkeypatch.setattr(f"{MODULE}.config.MAX_UPLOADS", 64)
-    routes = {f"{A}; b.test,tls=off; c.test,tls=off; d.test": "t1", "e.test,tls=off": "t1 | 50% t2"}
+    routes = dict.fromkeys((A, "b.test,tls=off", "c.test,tls=off", "d.test"), "t1")  # each has a backend
+    routes["e.test,tls=off"] = "t1 | 50% t2"
     await site.apply(routes, Certificates({}, "thumb"))
     assert await refused(await upload(site, sockets, "a.test", 40), 8) == 8
     assert await refused(await upload(site, sockets, "e.test", 40), 8) == 8

@@ -203,7 +203,7 @@ async def post_through_balancer(site):
 async def test_one_route_cannot_take_all_places_for_held_requests(site, monkeypatch):
     monkeypatch.setattr("swarmpy.features.routes.adapter.proxy.config.MAX_HELD_PER_ROUTE", 10)
     monkeypatch.setattr("swarmpy.features.routes.adapter.proxy.config.MAX_HELD", 15)
-    await site.apply({f"{A};b.test,tls=off": ""})
+    await site.apply(dict.fromkeys((A, "b.test,tls=off"), ""))
     async with site.client() as client:
 
         async def status(host):
@@ -217,7 +217,7 @@ async def test_one_route_cannot_take_all_places_for_held_requests(site, monkeypa
             held |= {asyncio.create_task(status(host)) for _ in range(places + 1)}
             refused, held = await asyncio.wait(held, timeout=TIMEOUT, return_when=asyncio.FIRST_COMPLETED)
             assert [request.result() for request in refused] == [503]
-        await site.apply({f"{A};b.test,tls=off": "t1"})
+        await site.apply(dict.fromkeys((A, "b.test,tls=off"), "t1"))
         assert await asyncio.gather(*held) == [200] * 15
 
 

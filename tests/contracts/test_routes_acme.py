@@ -257,14 +257,14 @@ async def test_dns_provider_errors_hide_the_credentials(real, monkeypatch):
 async def test_the_self_check_tolerates_a_node_that_is_down(real, monkeypatch):
     addresses = []
 
-    async def resolve(host, port, **_):
+    def resolve(host, port, *_args, **_options):
         if host != HOST:
             return [(0, 0, 0, "", (host, port))]
         if not addresses:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return [(0, 0, 0, "", (address, port)) for address in addresses]
 
-    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
     with pytest.raises(AcmeError, match="does not resolve"):
         await real.acme.self_check(real.account, HOST)
     addresses.append("127.0.0.2")

@@ -55,10 +55,10 @@ class Cluster:
         env = self._environment(DOCKER_HOST=self.socket(node, "ENGINE_HOST"))
         return _run(["docker", *args], env, check, seconds)
 
-    def exec_on(self, node: str, *args: str, check: bool = True) -> CommandResult:
+    def exec_on(self, node: str, *args: str, check: bool = True, seconds: float = 45) -> CommandResult:
         """Run a program on a node."""
         command = labs.node_command(self.lab, self.lab.node(node), args)
-        return _run(command, nodes.environment(self.lab), check, 45)
+        return _run(command, nodes.environment(self.lab), check, seconds)
 
     def _environment(self, **host: str) -> dict[str, str]:
         inherited = {k: v for k, v in os.environ.items() if not k.startswith(("SWARMPY_HOST", "DOCKER_"))}

@@ -8,13 +8,16 @@ from swarmpy.lab.cluster import use_pebble
 from tests.e2e.cluster import Cluster, wait_until
 
 ROUTE = "shop.test,tls=off"
+PROXY_FILES = "/run/swarmpy-routes"
 
 
-def get(cluster: Cluster, node: str, path: str = "/", host: str = "shop.test", port: int = 80) -> str:
+def get(
+    cluster: Cluster, node: str, path: str = "/", host: str = "shop.test", port: int = 80, seconds: int = 45
+) -> str:
     """Return the body and the status of a request from the external client to a node."""
-    options = ["-s", "--noproxy", "*", "-m", "60", "-w", "%{http_code}", "-H", f"Host: {host}"]
+    options = ["-s", "--noproxy", "*", "-m", str(seconds), "-w", "%{http_code}", "-H", f"Host: {host}"]
     url = f"http://{cluster.lab.node(node).address}:{port}{path}"
-    return cluster.exec_on("c1", "curl", *options, url, check=False).stdout
+    return cluster.exec_on("c1", "curl", *options, url, check=False, seconds=seconds).stdout
 
 
 def wait_served(cluster: Cluster, *nodes: str, **request) -> None:
@@ -25,7 +28,12 @@ def wait_served(cluster: Cluster, *nodes: str, **request) -> None:
 
 
 def has_proxy(cluster: Cluster, node: str) -> bool:
-    return not cluster.exec_on(node, "test", "-e", "/run/swarmpy-routes", check=False).returncode
+    return not cluster.exec_on(node, "test", "-e", PROXY_FILES, check=False).returncode
+
+
+def proxy_workers(cluster: Cluster, node: str) -> list[str]:
+    """Return the PIDs of HAProxy's workers. A reload starts a new one."""
+    return cluster.exec_on(node, "sh", "-c", f"pgrep -P $(cat {PROXY_FILES}/run/pid)").stdout.split()
 
 
 def curl(cluster: Cluster, *args: str) -> str:

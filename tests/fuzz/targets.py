@@ -89,6 +89,7 @@ from swarmpy.features.replication.adapter import status as drbd_states
 from swarmpy.features.routes.adapter.proxy import access_log as proxy_log
 from swarmpy.features.routes.adapter.proxy import certificates as proxy_certificates
 from swarmpy.features.routes.adapter.proxy import config as proxy_files
+from swarmpy.features.routes.adapter.proxy import hosts as proxy_hosts
 from swarmpy.features.routes.adapter.proxy import runtime as proxy_runtime
 from swarmpy.features.routes.adapter.proxy import servers as proxy_servers
 from swarmpy.features.routes.adapter.proxy import sessions as proxy_sessions
@@ -1694,6 +1695,7 @@ def proxy_replies(line: str) -> None:
         assert len(parse([line])) <= 1
     assert len(proxy_runtime.parse_weights([line])) <= 1
     assert len(proxy_runtime.parse_map([f"0x1 {line}"])) <= 1
+    assert len(proxy_hosts.parse([f"0x1 {line}"])) <= 1
     assert len(proxy_runtime.parse_shares([f"0x1 {line}"])) <= 1
     assert proxy_runtime.parse_reloads([line])[0] >= 0
     stats = ["# pxname,hrsp_1xx,hrsp_2xx,hrsp_3xx,hrsp_4xx,hrsp_5xx", "web:1,,2"]

@@ -34,7 +34,7 @@ def test_routes_parse_and_format(text, route):
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("", "1 to 100 routes"),
+        ("", "1 to 2000 routes"),
         ("https://a.test", "has a scheme"),
         ("a.test:8080", "not a host name"),
         ("a.test b.test", "not a host name"),

@@ -14,13 +14,14 @@ from swarmpy.model.labels.forward_auth import ForwardAuth
 from swarmpy.model.labels.forward_auth import parse as parse_forward_auth
 from swarmpy.model.syntax.durations import NANOSECONDS, parse_duration
 from swarmpy.model.text import without_passwords
+from swarmpy.model.text_cache import text_cache
 
 LABEL = ROUTES_LABEL
 """Service label: routes separated by semicolons or line breaks."""
 AUTO, INTERNAL, OFF, SECRET = "auto", "internal", "off", "secret"
 """Values of `Route.tls`."""
-MAX_ROUTES = 100
-"""Routes per service."""
+MAX_ROUTES = 2000
+"""Routes per service: 1,000 hosts, each with a redirect or a second path."""
 MAX_LIST = 100
 """Values of an option that can be repeated."""
 MAX_REQUESTS = 10_000
@@ -402,6 +403,7 @@ def reset_text(key: str) -> str:
     return RESTRICTIONS.get(key, NONE)
 
 
+@text_cache
 def parse_route(text: str) -> Route:
     """Parse `HOST[/PATH][,KEY=VALUE...]` or `KEY=VALUE[,...]`. Raises ValueError."""
     return from_options(split_options(text))
@@ -488,7 +490,7 @@ def split_routes(text: str) -> list[str]:
     return [part for part in re.split(r"[;\n]", text) if part.strip()]
 
 
-@lru_cache(maxsize=2048)
+@text_cache
 def parse(text: str) -> tuple[Route, ...]:
     """Parse the label's value. Raises ValueError."""
     parts = split_routes(text)
@@ -531,11 +533,15 @@ def options_of(route: Route) -> list[tuple[str, str]]:
 
 def format_routes(routes: Iterable[Route], lifts: Mapping[str, Iterable[str]] | None = None) -> str:
     """Return the label's value for `routes`. It also names the restrictions that `lifts` has by address."""
-    texts = []
-    for route in routes:
-        options = [(key, RESTRICTIONS[key]) for key in (lifts or {}).get(route.address, ())]
-        texts.append(",".join([route.address, *map("=".join, options + options_of(route))]))
-    return "; ".join(texts)
+    if not lifts:
+        return "; ".join(map(_format_route, routes))
+    return "; ".join(_format_route(route, *lifts.get(route.address, ())) for route in routes)
+
+
+@lru_cache(maxsize=20_000)
+def _format_route(route: Route, *lifts: str) -> str:
+    options = [(key, RESTRICTIONS[key]) for key in lifts]
+    return ",".join([route.address, *map("=".join, options + options_of(route))])
 
 
 def _hops(text: str) -> int:

@@ -1,13 +1,13 @@
 """Service specs: modes, update settings and ports."""
 
 from collections.abc import Collection
-from functools import lru_cache
 
 import msgspec
 
 from swarmpy.model.labels import FORWARD_AUTH_LABEL, ROUTES_LABEL, TEMPORARY_LABEL
 from swarmpy.model.specs.base import SECOND, Int64, Spec, convert_spec, parse_spec, view
 from swarmpy.model.specs.task import NetworkAttachment, TaskTemplate
+from swarmpy.model.text_cache import text_cache
 lazy from swarmpy.model.labels.devices import FLAGS
 lazy from swarmpy.model.labels.routes import Route, routes_of
 lazy from swarmpy.model.specs.container import Mount
@@ -225,7 +225,7 @@ class ServiceSpec(Spec, frozen=True):
         return bool(self.routes) or (self.labels.get(FORWARD_AUTH_LABEL) == "true" and not self.is_job)
 
 
-@lru_cache(maxsize=20_000)
+@text_cache
 def service_view(text: str) -> ServiceSpec:
     """Return the typed view of a service spec."""
     return convert_spec(ServiceSpec, parse_spec(text))

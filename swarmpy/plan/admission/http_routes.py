@@ -25,6 +25,8 @@ from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
 NEARLY_FULL = 0.8
+UNGATED_ROUTES = 100
+"""A node of the previous release would serve no route of a service that has more."""
 _CHANGE_PORTS = "give routes other ports with 'swarmpy swarm update --route-http-port N --route-https-port N'"
 
 
@@ -43,6 +45,8 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
             "a service on the network host, bridge or none cannot have routes or answer their "
             "forward-auth: use an overlay network"
         )
+    if len(spec.routes) > UNGATED_ROUTES:
+        require_gate(state, f"services with more than {UNGATED_ROUTES} routes")
     _require_ingress(state)
     if not spec.routes:
         return
@@ -177,7 +181,8 @@ def _check_default_port(state: ClusterState, spec: ServiceSpec) -> None:
     """Refuse a new route whose port is known to be unclear. Otherwise the first task to start says so."""
     if (service := state.service_named(spec.name)) is None:
         return
-    added = [route for route in spec.routes if route not in service.view.routes]
+    known = set(service.view.routes)
+    added = [route for route in spec.routes if route not in known]
     for task in (state.task_map_of(service.id) or {}).values():
         same_image = task.view.container.image == spec.task_template.container.image
         if same_image and task.desired == task.status.state == TaskState.RUNNING:

@@ -11,6 +11,7 @@ from swarmpy.model.route_probes import ANSWER, AS_BEFORE, OPTIONAL, PASS, PREFER
 from swarmpy.model.specs import endpoint_view, service_view
 from swarmpy.plan.orchestrator.old_tasks import errors_before
 from swarmpy.plan.orchestrator.probe_history import has_run, last_to_pass
+from swarmpy.plan.orchestrator.probes import distinct_requests
 from swarmpy.plan.orchestrator.update_failures import PAUSED, ROLLBACK_PAUSED, UPDATING, is_updating
 from swarmpy.state.cluster_state import ClusterState
 
@@ -24,9 +25,10 @@ def expected_answers(state: ClusterState, service: Service, task: Task) -> tuple
     ]
     predecessors = _predecessors(service, task, earlier)
     spec = service.requested.view if task.is_canary else service.view
-    demands = {route.address: _demand(route.address, earlier, predecessors) for route in spec.routes}
+    routes = distinct_requests(spec.routes)
+    demands = {route.address: _demand(route.address, earlier, predecessors) for route in routes}
     errors = {} if task.is_canary else errors_before(state, service)
-    for route in spec.routes:
+    for route in routes:
         if route.address in errors:
             if not passes(errors[route.address]):
                 demands[route.address] = AS_BEFORE

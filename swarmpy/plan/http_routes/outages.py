@@ -3,7 +3,6 @@
 from dataclasses import dataclass
 
 from swarmpy.model import status_text
-from swarmpy.model.labels.routes import Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.text import first_few
@@ -31,22 +30,20 @@ class Outage:
     advice: str
 
 
-def serving_ports(state: ClusterState, service: Service, route: Route) -> list[int]:
-    """Return the port of each task that serves the route."""
+def serving_ports(state: ClusterState, service: Service) -> dict[int, list[int]]:
+    """Return the port of each task that serves a route, by the route's `port`."""
     own = state.tasks_of(service.id)
     tasks = [one for one in own if one.status.state == one.desired == TaskState.RUNNING]
     tasks = tasks or [one for one in own if is_unsupervised(state, one)]
-    return [port for task in tasks if (port := dict(task_ports(service, task)).get(route.port, route.port))]
-
-
-def is_unserved(state: ClusterState, service: Service, route: Route) -> bool:
-    """Return whether the route needs a task, and has none."""
-    return route.needs_tasks and not serving_ports(state, service, route)
+    overrides = [dict(task_ports(service, task)) for task in tasks]
+    wanted = {route.port for route in service.view.routes}
+    return {port: list(filter(None, (one.get(port, port) for one in overrides))) for port in wanted}
 
 
 def find_outage(state: ClusterState, service: Service) -> Outage | None:
     """Return the outage of the service's routes, if there is one."""
-    unserved = [route for route in service.view.routes if is_unserved(state, service, route)]
+    ports = serving_ports(state, service)
+    unserved = [route for route in service.view.routes if route.needs_tasks and not ports[route.port]]
     in_effect = (
         {route for owner, route in cluster_routes(state) if owner.id == service.id} if unserved else ()
     )

@@ -1,7 +1,6 @@
 """The routes' part of the ingress network's table, which the leader sends to every node."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from functools import lru_cache
 
 from msgspec.structs import replace
 
@@ -25,11 +24,14 @@ from swarmpy.state.cluster_state import ClusterState
 
 def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
     """Return the ingress network's table with the routes, their settings and their tasks' ports."""
+    owners = {route.address: service.id for service, route in cluster_routes(state)}
     routes: dict[str, list[Route]] = {}
-    for service, route in cluster_routes(state):
-        routes.setdefault(service.id, []).append(
-            route._replace(hold_timeout=0) if service.view.is_scaled_to_zero else route
-        )
+    for key in dict.fromkeys(owners.values()):
+        spec = state.services[key].view
+        # The label's order stays, so that a host that is appended does not rename its backend.
+        routes[key] = [route for route in spec.routes if owners.get(route.address) == key]
+        if spec.is_scaled_to_zero:
+            routes[key] = [route._replace(hold_timeout=0) for route in routes[key]]
     draining = (one.id for one in state.nodes if is_draining(one))
     settings = RouteSettings(
         **cluster_settings(state)._asdict(),
@@ -47,7 +49,7 @@ def with_service_routes(
     for key, own in routes.items():
         entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
         pages = tuple(pages_of(state, state.services[key].view).items())
-        entry = _with_label(entry, tuple(own))
+        entry = replace(entry, routes=format_routes(own))
         hidden = _private_files(state, state.services[key])
         entry = _with_authenticators(state, entry, own)
         cookie_key = _cookie_key(state, state.services[key])
@@ -91,11 +93,6 @@ def _private_files(state: ClusterState, service: Service) -> tuple[str, ...]:
             specs.append(service_view(service.previous_spec))
     names = {name for spec in specs for name in private_files.from_labels(spec.labels)}
     return tuple(sorted(names.difference(choices.values(state, PUBLIC_FILE, service.name))))
-
-
-@lru_cache(maxsize=2048)
-def _with_label(entry: ServiceEntry, routes: tuple[Route, ...]) -> ServiceEntry:
-    return replace(entry, routes=format_routes(routes))
 
 
 def _endpoints(state: ClusterState, table: NetworkTable, routed: Iterable[str]) -> tuple[Endpoint, ...]:

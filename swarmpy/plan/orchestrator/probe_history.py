@@ -44,7 +44,9 @@ def reference_tasks(service: Service, tasks: Sequence[Task]) -> set[str]:
     if service.update is None or not service.update.completed_at:
         groups.append([task for task in tasks if task.spec_version == service.previous_spec_version])
         probed = [task for task in tasks if task.last_probe and task.last_probe.errors][-1:]
-    found = (last_to_pass(route.address, group) for route in service.view.routes for group in groups)
+    answered = {address for task in tasks for address, _ in task.status.answers}
+    addresses = [route.address for route in service.view.routes if route.address in answered]
+    found = (last_to_pass(address, group) for address in addresses for group in groups)
     return {task.id for task in (*found, *probed) if task}
 
 

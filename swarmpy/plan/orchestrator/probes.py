@@ -10,12 +10,15 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.limits import MAX_PROBES
 from swarmpy.model.objects import RouteFailure, RouteHealth, Service, Task
 from swarmpy.model.route_probes import LOOP, describe, is_turned_off, passes, probe_path
+from swarmpy.model.routes import by_backend
 from swarmpy.plan.orchestrator.probe_history import last_to_pass
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
 PROBED_TASKS = 2
 """The better answer counts, so that one failing replica does not stand for the site."""
+MAX_PROVEN_ROUTES = 100
+"""These are probed at once. Of more routes, the first of each backend stands for the others."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,20 +40,29 @@ def probed_routes(service: Service) -> list[Route]:
     """Return a route for each port and path, or none if the service's label turns probes off."""
     if is_turned_off(service.view.labels):
         return []
+    return distinct_requests(service.view.routes)[:MAX_PROBES]
+
+
+def distinct_requests(routes: Iterable[Route]) -> list[Route]:
+    """Return the first route for each port and path. Only those can get a task's readiness probe."""
     distinct: dict[tuple[int, str], Route] = {}
-    for route in sorted(service.view.routes, key=lambda one: not one.health):
+    for route in sorted(routes, key=lambda one: not one.health):
         if route.needs_tasks:
             distinct.setdefault((route.port, probe_path(route)), route)
-    return list(distinct.values())[:MAX_PROBES]
+    return list(distinct.values())
 
 
 def proven_routes(state: ClusterState, service: Service) -> list[Route]:
     """Return the routes whose probe has passed before, so that its failure means that the site is broken."""
     tasks = list(state.tasks_of(service.id))
-    probed = (route for route in probed_routes(service) if last_to_pass(route.address, tasks))
+    probed = [route for route in probed_routes(service) if last_to_pass(route.address, tasks)]
     requests = {(route.port, probe_path(route)) for route in probed}
     served = (route for route in service.view.routes if route.needs_tasks)
-    return [route for route in served if (route.port, probe_path(route)) in requests]
+    proven = [route for route in served if (route.port, probe_path(route)) in requests]
+    if len(proven) <= MAX_PROVEN_ROUTES:
+        return proven
+    first = [*probed, *(group[0] for group in by_backend(proven))]
+    return list(dict.fromkeys(first))[:MAX_PROVEN_ROUTES]
 
 
 def best_status(statuses: Iterable[int]) -> int:

@@ -16,6 +16,7 @@ from swarmpy.model.labels import FORWARD_AUTH_LABEL, ROUTES_LABEL
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskHealth, TaskStatus
 from swarmpy.model.specs import compact_json, endpoint_view, service_view, template_view
+from swarmpy.model.text_cache import text_cache
 from swarmpy.plan import constraints
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.namespaces import sharers_of
@@ -108,7 +109,7 @@ def is_stopped(cluster_state: ClusterState, task: Task) -> bool:
     )
 
 
-@lru_cache(maxsize=20_000)
+@text_cache
 def spec_parts(spec: str) -> tuple[str, str]:
     """Return the JSON of the template and the endpoint of a service's tasks, including unknown fields."""
     template, endpoint = _stored_parts(spec)

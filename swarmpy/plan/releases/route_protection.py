@@ -58,7 +58,8 @@ def loosened(before: Sequence[Route], after: Sequence[Route], elsewhere: Iterabl
     """Compare a service's routes by what they serve. It may have taken over one of those `elsewhere`."""
     served = [route for route in before if not route.redirect]
     moved = {route.address: route for route in elsewhere if not route.redirect}
-    for address, route in {one.address: one for one in (*before, *after)}.items():
+    unchanged = set(before).intersection(after)
+    for address, route in {one.address: one for one in (*before, *after) if one not in unchanged}.items():
         new = serving(after, route)
         if new is None or new.redirect:
             continue

@@ -94,6 +94,14 @@ class Merge:
     def _served(self) -> dict[str, Route]:
         return {address: route for address, route in by_address(self.running).items() if not route.redirect}
 
+    @cached_property
+    def _in_file(self) -> dict[str, Route]:
+        return by_address(self.written)
+
+    @cached_property
+    def _flagged(self) -> list[Route]:
+        return [routes.parse_route(key) for key, one in self.settings.routes.items() if one.service]
+
     def _setting(self, address: str) -> RouteSetting:
         return self.settings.routes.get(address, NO_SETTING)
 
@@ -116,7 +124,7 @@ class Merge:
         paths. Their requests would otherwise fall to the flag's route.
         """
         own = self.written[setting.service]
-        same = by_address(self.written).get(route.address)
+        same = self._in_file.get(route.address)
         if same in own and same and not setting.replaces:
             yield _Placed(setting.service, same, same.address)
             return
@@ -129,10 +137,9 @@ class Merge:
         if source and not same:
             source = source._replace(host=replaced[0].host)
         yield _Placed(setting.service, bare, source.address if source else "")
-        given = [routes.parse_route(key) for key, one in self.settings.routes.items() if one.service]
         for one in replaced:
             below = _on_host(route, one)
-            is_below = routes.serving(given, below) == routes.parse_route(route.address)
+            is_below = routes.serving(self._flagged, below) == routes.parse_route(route.address)
             if one.is_protected and is_below and below.address != route.address:
                 yield _Placed(setting.service, below, one.address)
 

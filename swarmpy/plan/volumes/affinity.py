@@ -5,7 +5,6 @@ that service's `shared_names`. Other services may mount it too.
 """
 
 from collections.abc import Mapping
-from functools import lru_cache
 
 from msgspec.structs import replace
 
@@ -22,6 +21,7 @@ from swarmpy.model.labels.volumes import (
 )
 from swarmpy.model.objects import Service, Task, VolumeUser
 from swarmpy.model.specs import ServiceSpec, service_view
+from swarmpy.model.text_cache import text_cache
 from swarmpy.plan.lookup.autoscale_policy import policy_of
 from swarmpy.plan.volumes.mounts import (
     NamedVolume,
@@ -158,7 +158,7 @@ def sharers(services: Table[Service]) -> Mapping[str, list[Sharer]]:
     return found
 
 
-@lru_cache(maxsize=20_000)  # a deployment asks for the sharers of many drafts
+@text_cache  # a deployment asks for the sharers of many drafts
 def _shareable_volumes(text: str) -> tuple[NamedVolume, ...]:
     spec = service_view(text)
     if spec.mode.api_name.startswith("global"):

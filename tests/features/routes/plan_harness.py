@@ -54,4 +54,8 @@ class Cluster(PlanHarness):
 
     def ports(self):
         backends = proxy_config(self.table(), None).backends
-        return {one.route.address: sorted(server.port for server in one.servers) for one in backends}
+        return {
+            route.address: sorted(server.port for server in one.servers)
+            for one in backends
+            for route in one.routes
+        }

@@ -4,11 +4,13 @@ from typing import Any
 
 from swarmpy.cli.parser.definitions import CommandError, Flag, FlagType, ParsedArgs
 from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.text import first_few
 lazy from swarmpy.client.api import Client
 lazy from swarmpy.model.labels import routes
 lazy from swarmpy.model.labels.routes import Route
 
 _RESET = "none"
+_MAX_LISTED = 10
 
 
 def _parse(text: str) -> list[str]:
@@ -26,7 +28,7 @@ def apply_route_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
         return
     labels = spec["Labels"] = spec.get("Labels") or {}
     current = {route.address: route for route in routes.routes_of(labels)}
-    present = ", ".join(current) or "none"
+    present = first_few(list(current), _MAX_LISTED) or "none"
     removed = {routes.parse_route(text).address for text in parsed.get_list("route-rm")}
     for address in sorted(removed):
         if current.pop(address, None) is None:

@@ -16,7 +16,7 @@ from swarmpy.features.routes.plan.ejection import OutlierDetector
 from swarmpy.features.routes.plan.failures import RouteLog
 from swarmpy.features.routes.plan.overload import LoadLog
 from swarmpy.features.routes.port.proxy import Proxy, ProxyError
-from swarmpy.model.labels.routes import Route
+from swarmpy.model.labels.routes import Route, best_host
 from swarmpy.model.route_probes import NO_ANSWER, Answer
 from swarmpy.model.routes import CANARY_SUFFIX, Backend, ProxyConfig, Server, changed_backends
 from swarmpy.model.streams.access_log import Selector
@@ -179,10 +179,12 @@ class HealthMonitor:
     async def probe(self, proxy: Proxy, request: ProbeRequest) -> ProbeReply:
         """Probe a task for the judge of a release, even if it is ejected."""
         asked = {
-            backend.route.address: _ask(proxy, backend.route, server, request.timeout)
+            route.address: _ask(proxy, route, server, request.timeout)
             for backend in self._backends
             for server in backend.servers
-            if server.task_id == request.task and backend.route.address in request.routes
+            if server.task_id == request.task
+            for route in backend.routes
+            if route.address in request.routes
         }
         answers = await asyncio.gather(*asked.values())
         return ProbeReply({route: answer.status for route, answer in zip(asked, answers, strict=True)})
@@ -216,7 +218,9 @@ class HealthMonitor:
         for backend in self._backends:
             route = backend.route
             if route.address in routes.keys() & self._loads.keys():
-                own = list(filter(Selector(backend.service, route.host, route.path).matches, entries))
+                selector = Selector(backend.service, "", route.path)
+                hosts = {one.host for one in backend.routes}
+                own = [one for one in entries if selector.matches(one) and best_host(one.host, hosts)]
                 load = self._loads[route.address].report(own, totals.get(backend.service, Versions()).stable)
                 found[route.address] = msgspec.structs.replace(routes[route.address], load=load)
         return found

@@ -2,17 +2,24 @@
 
 from swarmpy.api import render
 from swarmpy.features.routes.plan.certificate_status import certificate_status
-from swarmpy.plan.http_routes.outages import is_unserved, serving_ports
+from swarmpy.plan.http_routes.outages import serving_ports
 from swarmpy.plan.lookup.routes import ServiceRoute, cluster_routes, cluster_settings
 from swarmpy.state.cluster_state import ClusterState
 
 
 def routes(now: int, state: ClusterState) -> list[render.Json]:
     """Return all routes, sorted by host and path. `now` is the wall clock in ns."""
-    return [_route(now, state, item) for item in cluster_routes(state)]
+    found = cluster_routes(state)
+    services = {service.id: service for service, _ in found}
+    ports = {key: serving_ports(state, one) for key, one in services.items()}
+    desired = {key: render.service_status(state, one)["DesiredTasks"] for key, one in services.items()}
+    return [
+        _route(now, state, item, len(ports[item.service.id][item.route.port]), desired[item.service.id])
+        for item in found
+    ]
 
 
-def _route(now: int, state: ClusterState, item: ServiceRoute) -> render.Json:
+def _route(now: int, state: ClusterState, item: ServiceRoute, serving: int, desired: int) -> render.Json:
     service, route = item
     status = certificate_status(now, state, service, route)
     return {
@@ -20,11 +27,8 @@ def _route(now: int, state: ClusterState, item: ServiceRoute) -> render.Json:
         "host": route.host,
         "path": route.path,
         "service": {"id": service.id, "name": service.name},
-        "tasks": {
-            "serving": len(serving_ports(state, service, route)),
-            "desired": render.service_status(state, service)["DesiredTasks"],
-        },
-        "unserved": is_unserved(state, service, route),
+        "tasks": {"serving": serving, "desired": desired},
+        "unserved": route.needs_tasks and not serving,
         "certificate": {
             "tls": route.tls_text,
             "state": status.state,

@@ -10,11 +10,13 @@ from swarmpy.cli.format.output import align_columns, echo, echo_lines, warn
 from swarmpy.client.api import Client
 from swarmpy.client.outage import outlast_outage
 from swarmpy.features.routes.cli.handlers import warn_of_certificates
+from swarmpy.model.text import first_few
 
 CERTIFICATE_TIMEOUT = 60.0
 MAX_RETRY_WAIT = 5.0
 """Seconds to wait for the next attempt. The first often fails because the proxies are only starting."""
 POLL_INTERVAL = 0.5
+MAX_NAMED_HOSTS = 10
 _NOTES = {"pending": "no certificate yet", "failed": "no certificate", "expired": "certificate expired"}
 
 
@@ -31,11 +33,12 @@ def print_urls(client: Client, services: Collection[str], *, wait: bool) -> None
     routes = read()
     deadline = time.monotonic() + CERTIFICATE_TIMEOUT
     if wait and (hosts := _awaited_hosts(routes)):
-        echo(f"Waiting for the certificate of {', '.join(hosts)}")
-        while _awaited_hosts(routes) and time.monotonic() < deadline:
+        echo(f"Waiting for the certificate of {first_few(sorted(hosts), MAX_NAMED_HOSTS)}")
+        while hosts and time.monotonic() < deadline:
             time.sleep(POLL_INTERVAL)
             routes = read()
-        if _awaited_hosts(routes):
+            hosts &= _awaited_hosts(routes)  # among many hosts that fail, one is always about to be retried
+        if hosts:
             warn(f"No certificate after {CERTIFICATE_TIMEOUT:g} s: the cluster keeps trying")
     warn_of_certificates(routes)
     ids = {one["service"]["id"] for one in routes}
@@ -53,10 +56,10 @@ def _note(route: dict[str, Any], lacking_nodes: list[str]) -> str:
     return f"({'; '.join(filter(None, notes))})" if any(notes) else ""
 
 
-def _awaited_hosts(routes: list[dict[str, Any]]) -> list[str]:
+def _awaited_hosts(routes: list[dict[str, Any]]) -> set[str]:
     def is_under_way(certificate: dict[str, Any]) -> bool:
         if certificate["state"] == "failed" and certificate["next_attempt"]:
             return parse_timestamp(certificate["next_attempt"]) - time.time() < MAX_RETRY_WAIT
         return bool(certificate["state"] == "pending")
 
-    return sorted({one["host"] for one in routes if is_under_way(one["certificate"])})
+    return {one["host"] for one in routes if is_under_way(one["certificate"])}

@@ -36,7 +36,7 @@ from swarmpy.streams.task_group import TaskGroup
 logger = logging.getLogger(__name__)
 
 MAX_JOBS = 8
-"""Concurrent steps that use the network, and as many that do not."""
+"""Concurrent steps of each `Step.queue`."""
 MAX_SLEEP = 600.0
 """Seconds. Steps are due by the wall clock, which may jump."""
 ERROR_PAUSE = 10.0
@@ -45,7 +45,6 @@ POLL_DELAYS = (*[0.5] * 4, *[2.0] * 10, *[10.0] * 16)
 VALIDATION_DELAYS = (*[2.0] * 5, *[5.0] * 10)
 """The same, while an earlier answer may still be being validated."""
 MAX_NAMED_ADDRESSES = 4
-_REMOTE = ("order", "continue", "ask")
 
 
 class CertificateIssuer:
@@ -56,8 +55,8 @@ class CertificateIssuer:
         self._clock = leader.clock
         self._watch = watch
         self._acme = acme
-        self._jobs: dict[str, bool] = {}
-        """Whether the job uses the network, by certificate ID."""
+        self._jobs: dict[str, str] = {}
+        """Each job's queue, by certificate ID."""
         self._counting = asyncio.Lock()
 
     async def run(self) -> None:
@@ -69,9 +68,8 @@ class CertificateIssuer:
                 steps, wake_at = orders.plan(now, state)
                 for step in steps:
                     key = step.certificate.id
-                    remote = step.action in _REMOTE
-                    if key not in self._jobs and list(self._jobs.values()).count(remote) < MAX_JOBS:
-                        self._jobs[key] = remote
+                    if key not in self._jobs and list(self._jobs.values()).count(step.queue) < MAX_JOBS:
+                        self._jobs[key] = step.queue
                         group.create_task(self._run_job(state, step))
                 delay = None if wake_at is None else min((wake_at - now) / SECOND + 0.01, MAX_SLEEP)
                 await self._watch.wait(delay)

@@ -81,7 +81,7 @@ def check_secrets(_now: int, state: ClusterState, command: c.AnyCommand, admitte
 
 def _check_service(state: ClusterState, service: Service) -> None:
     old = state.services.get(service.id)
-    known = old.requested.view.routes if old else ()
+    known = set(old.requested.view.routes if old else ())
     for route in service.requested.view.routes:
         if route.secret and route not in known:
             name = _secret_name(state, service, route)

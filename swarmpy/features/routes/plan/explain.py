@@ -7,7 +7,7 @@ from swarmpy.features.routes.plan.notes import route_status
 from swarmpy.model.errors import NotFound
 from swarmpy.plan.diagnostics.explain import explain_service, with_outage
 from swarmpy.plan.explanation import Explanation
-from swarmpy.plan.http_routes.outages import is_unserved
+from swarmpy.plan.http_routes.outages import serving_ports
 from swarmpy.plan.lookup.routes import cluster_settings
 from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
@@ -23,12 +23,13 @@ def explain_route(now: int, state: ClusterState, reference: str, rules: Rules) -
     url = cluster_settings(state).url(route)
     of_service = explain_service(now, state, service, rules.notes)
     others = (note for note in of_service.notes if not note.startswith(f"route {url} "))
+    ports = serving_ports(state, service)[route.port]
     of_route = replace(
         of_service,
         kind="route",
         name=url,
-        summary=route_status(now, state, service, route),
+        summary=route_status(now, state, service, route, ports),
         nodes=of_service.nodes if of_service.smallest_change else (),
         notes=(f"service {service.name}: {of_service.summary}", *others),
     )
-    return with_outage(state, service, of_route) if is_unserved(state, service, route) else of_route
+    return with_outage(state, service, of_route) if route.needs_tasks and not ports else of_route

@@ -20,20 +20,26 @@ from swarmpy.state.cluster_state import ClusterState
 def route_notes(now: int, state: ClusterState, service: Service) -> Iterator[str]:
     """Yield a note for each of the service's routes, and then those that concern all of them."""
     in_effect = {route for owner, route in cluster_routes(state) if owner.id == service.id}
+    ports = serving_ports(state, service)
     for route in service.view.routes:
         conflict = "is not in effect, because an older service has its address or another tls for its host"
         if is_waiting(state, service, route):
             conflict = f"takes effect once it is removed from service {route.after}"
-        status = route_status(now, state, service, route) if route in in_effect else conflict
+        status = conflict
+        if route in in_effect:
+            status = route_status(now, state, service, route, ports[route.port])
         yield f"route {cluster_settings(state).url(route)} {status}"
     yield from host_conflicts.messages(
         host_conflicts.route_conflicts(host_conflicts.hosts_of(state), route_ports(state))
     )
 
 
-def route_status(now: int, state: ClusterState, service: Service, route: Route) -> str:
-    """Return what a request to the route meets, as the rest of a sentence that begins with the route."""
-    parts = [_answer(state, service, route)]
+def route_status(now: int, state: ClusterState, service: Service, route: Route, ports: list[int]) -> str:
+    """Return what a request to the route meets, as the rest of a sentence that begins with the route.
+
+    `ports` are those of `serving_ports`.
+    """
+    parts = [_answer(state, service, route, ports)]
     if route.allow:
         parts.append(f"clients outside {', '.join(route.allow)} get 403")
     if route.deny:
@@ -50,12 +56,12 @@ def route_status(now: int, state: ClusterState, service: Service, route: Route) 
     return "; ".join([*parts, *_certificate(now, state, service, route)])
 
 
-def _answer(state: ClusterState, service: Service, route: Route) -> str:
+def _answer(state: ClusterState, service: Service, route: Route, ports: list[int]) -> str:
     if route.redirect:
         return f"redirects to {route.redirect}"
     if route.maintenance:
         return "answers 503 with the maintenance page, until it is given maintenance=false"
-    if not (ports := serving_ports(state, service, route)):
+    if not ports:
         waits = sorted({wait for task in state.tasks_of(service.id) if (wait := reported_wait(task))})
         holds = route.hold_timeout and not service.view.is_scaled_to_zero
         delay = f" after holding a request for {route.hold_timeout} s" if holds else ""

@@ -4,7 +4,8 @@ The limits stay below those of Let's Encrypt: 5 failed validations per name and 
 and week, and 300 orders per account in 3 hours.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Literal
 
 from msgspec.structs import replace
@@ -16,10 +17,13 @@ from swarmpy.model.objects import Certificate, OrderFailure
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.types import earliest
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.state.table import Table, TableChange
 
 MINUTE, HOUR, DAY = 60 * SECOND, 3600 * SECOND, 24 * 3600 * SECOND
 NAME_ORDERS, NAME_WINDOW = 4, HOUR
 ACCOUNT_ORDERS, ACCOUNT_WINDOW = 250, 3 * HOUR
+RESERVED_ORDERS = 125
+"""The part of ACCOUNT_ORDERS that names whose last order failed must leave to the others."""
 MIN_RENEWAL_GAP = 7 * DAY // 4
 """Holds even if the leader's clock or the CA's renewal information says that a new certificate is due."""
 SUGGESTION_INTERVAL = 12 * HOUR
@@ -45,6 +49,13 @@ class Step:
     action: Action
     certificate: Certificate
     at: int = 0
+
+    @property
+    def queue(self) -> str:
+        """The steps with which it takes turns. Names that keep failing, often slowly, delay no others."""
+        if self.action not in ("order", "continue", "ask"):
+            return "local"
+        return "failing" if self.certificate.failure else "remote"
 
 
 def plan(now: int, state: ClusterState) -> tuple[list[Step], int | None]:
@@ -76,7 +87,7 @@ def next_step(now: int, state: ClusterState, item: Certificate) -> Step | None:
     if item.failure and item.failure.checks and max(now, retry_at) < renewal_time(now, item):
         return Step("check", item, retry_at)
     at = max(renewal_time(now, item), retry_at)
-    if at <= now or item.failure or not item.chain:  # the limits take a pass over all certificates
+    if at <= now or item.failure or not item.chain:
         at = max(at, _first_time(now, state, item), allowed_time(now, state, item))
     ask_at = item.suggested_at + SUGGESTION_INTERVAL if item.suggested_at <= now else now
     if item.chain and item.failure is None and max(now, ask_at) < at:
@@ -98,14 +109,28 @@ def renewal_time(now: int, item: Certificate) -> int:
 
 def allowed_time(now: int, state: ClusterState, item: Certificate) -> int:
     """Return when the limits for the name and the account allow another order."""
-    account = [
-        at for one in state.certificates.rows.values() if one.issuer == item.issuer for at in one.ordered_at
-    ]
+    stored = _Stored(state.certificates.history[-1], state.certificates)
+    limit = ACCOUNT_ORDERS - RESERVED_ORDERS if item.failure and item.failure.orders else ACCOUNT_ORDERS
     failed = [at for at in item.ordered_at if at > item.received_at]
     return max(
         _window_end(now, failed, NAME_ORDERS, NAME_WINDOW),
-        _window_end(now, account, ACCOUNT_ORDERS, ACCOUNT_WINDOW),
+        _account_window_end(now, stored, item.issuer, limit),
     )
+
+
+@dataclass(frozen=True, slots=True)
+class _Stored:
+    """The stored certificates as a cache key. Their table's last change identifies them."""
+
+    change: TableChange
+    table: Table[Certificate] = field(compare=False)
+
+
+@lru_cache(maxsize=4)
+def _account_window_end(now: int, stored: _Stored, issuer: str, limit: int) -> int:
+    """Cached, because one plan asks this for each name that lacks a certificate."""
+    times = [at for one in stored.table if one.issuer == issuer for at in one.ordered_at]
+    return _window_end(now, times, limit, ACCOUNT_WINDOW)
 
 
 def _window_end(now: int, times: list[int], limit: int, window: int) -> int:

@@ -1,12 +1,20 @@
 """Derivation of a node's proxy configuration from the ingress network's table."""
 
-import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Set
 from dataclasses import replace
 
 from swarmpy.model.labels.routes import LABEL, OFF, Route, Settings, routes_of
 from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry
-from swarmpy.model.routes import AUTH_TIMEOUT, Backend, CanaryServers, Certificates, ProxyConfig, Server
+from swarmpy.model.routes import (
+    AUTH_TIMEOUT,
+    Backend,
+    CanaryServers,
+    Certificates,
+    ProxyConfig,
+    Server,
+    by_backend,
+    route_name,
+)
 
 type BackendCache = dict[tuple[ServiceEntry, tuple[Endpoint, ...], frozenset[str]], tuple[Backend, ...]]
 """The last table's backends, by what they depend on. Most outlast it, and identical ones compare quickly."""
@@ -83,8 +91,11 @@ def _backends(
     versioned = [one for one in endpoints if one.version]
     pages = dict(service.pages)
     found = []
-    for listed in routes_of({LABEL: text}):
-        route = listed._replace(eject=False) if listed.address in service.no_ejection else listed
+    routes = routes_of({LABEL: text})
+    groups = by_backend(
+        one._replace(eject=False) if one.address in service.no_ejection else one for one in routes
+    )
+    for route, *aliases in sorted(groups, key=lambda group: (group[0].host, group[0].path)):
         canary = None
         if service.canary and not route.redirect:
             canary = CanaryServers(
@@ -92,7 +103,7 @@ def _backends(
             )
         asked = dict(service.authenticators).get(route.forward_auth.service) if route.forward_auth else None
         plain = Backend(
-            backend_name(service.name, route),
+            route_name(service.name, route),
             service.name,
             route,
             tuple(_servers(route, stable)),
@@ -100,8 +111,9 @@ def _backends(
             error_page=pages.get(route.error_page, b""),
             maintenance_page=pages.get(route.maintenance_page or route.error_page, b""),
             private_files=service.private_files,
+            aliases=tuple(aliases),
             cookie_key=service.cookie_key,
-            authenticator=backend_name(asked, _auth_route(route)) if asked else "",
+            authenticator=route_name(asked, _auth_route(route)) if asked else "",
         )
         found.append(_with_versions(plain, versioned, lost_peers))
     return tuple(found)
@@ -117,11 +129,6 @@ def _with_versions(backend: Backend, endpoints: list[Endpoint], lost_peers: Set[
     standby = (one for one in endpoints if one.standby and one.vtep not in lost_peers)
     versions = tuple(sorted({one.version for one in endpoints}))
     return replace(backend, versions=versions, standby=tuple(_servers(backend.route, standby)))
-
-
-def backend_name(service: str, route: Route) -> str:
-    """Return SERVICE:HASH, where the hash stands for the route's host and path."""
-    return f"{service}:{hashlib.blake2b(route.address.encode(), digest_size=6).hexdigest()}"
 
 
 def _servers(route: Route, endpoints: Iterable[Endpoint]) -> Iterator[Server]:

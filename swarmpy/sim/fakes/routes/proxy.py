@@ -167,8 +167,8 @@ class SimProxy:
         return self.config.backends if self.config else ()
 
     def _match(self, host: str, path: str) -> Backend | None:
-        best = best_host(host, {one.route.host for one in self._backends()})
-        of_host = (one for one in self._backends() if one.route.host == best)
+        best = best_host(host, {route.host for one in self._backends() for route in one.routes})
+        of_host = (one for one in self._backends() if any(route.host == best for route in one.routes))
         matching = (one for one in of_host if f"{path}/".startswith(one.route.path.rstrip("/") + "/"))
         return max(matching, key=lambda one: len(one.route.path), default=None)
 

@@ -78,7 +78,11 @@ class Routes(Feature):
         for machine in self.sim.machines.values():
             proxy = machine.kernel.proxy
             backends = proxy.config.backends if proxy.config else ()
-            served = {one.route.host: {server.task_id for server in one.servers} for one in backends}
+            served = {
+                route.host: {server.task_id for server in one.servers}
+                for one in backends
+                for route in one.routes
+            }
             if served != wanted:
                 yield "proxy-agrees", f"the proxy on {machine.name} serves {served}, not {wanted}"
             for host in sorted(chains.keys() & wanted.keys()):

@@ -49,7 +49,9 @@ class AcmeClient:
 
     async def self_check(self, account: AcmeAccount, host: str) -> list[str]:
         """Request a test token through `host`, and return the addresses that did not answer."""
-        return await self_check.run(host, self._http_port, account.thumbprint)
+        # The event loop has few threads for lookups, and a name server that does not answer would keep one.
+        addresses = await _in_thread(lambda: self_check.resolve(host, self._http_port))
+        return await self_check.run(host, addresses, self._http_port, account.thumbprint)
 
     async def check_provider(self, provider: DnsProvider) -> None:
         """Ask Lexicon whether the provider can be loaded."""

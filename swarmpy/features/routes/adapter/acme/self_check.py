@@ -19,19 +19,23 @@ class _OtherServerError(AcmeError):
     """An address answered, but not as this cluster does."""
 
 
-async def run(host: str, port: int, thumbprint: str) -> list[str]:
+def resolve(host: str, port: int) -> list[str]:
+    """Return the addresses of `host`. Blocking. Raises AcmeError."""
+    try:
+        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    except OSError as error:
+        raise AcmeError(
+            f"{host} does not resolve ({error.strerror}): add a DNS record that points to the nodes"
+        ) from None
+    return sorted({str(entry[4][0]) for entry in found})[:MAX_ADDRESSES]
+
+
+async def run(host: str, addresses: list[str], port: int, thumbprint: str) -> list[str]:
     """Raise AcmeError unless an address of `host` answers as this cluster, and none answers otherwise.
 
     Return the addresses that do not answer. They are tolerated, because a node may be down, and the leader
     may lack IPv6.
     """
-    try:
-        found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    except OSError as error:
-        raise AcmeError(
-            f"{host} does not resolve ({error.strerror}): add a DNS record that points to the nodes"
-        ) from None
-    addresses = sorted({str(entry[4][0]) for entry in found})[:MAX_ADDRESSES]
     results = await asyncio.gather(*(_request(host, address, port, thumbprint) for address in addresses))
     wrong = [result for result in results if isinstance(result, _OtherServerError)]
     if wrong or None not in results:

@@ -43,7 +43,7 @@ MIN_TUNNEL_TIMEOUT = 3600
 MAX_AWAITED_BODY = 16_384
 """Bytes. A larger body is passed on as it arrives."""
 MAX_RATED_CLIENTS = 100_000
-"""Clients whose request rate a route remembers. Each takes about 200 bytes."""
+"""Clients whose request rate a backend remembers. Each takes about 200 bytes."""
 QUEUE_TIMEOUT = 2
 """Seconds for which a request waits for a task that has `max-requests` in progress."""
 RETRY_AFTER = 5
@@ -171,7 +171,7 @@ def _restrictions(backend: Backend, settings: Settings, directory: str, *, has_t
     if route.rate_limit and has_table:
         seconds = route.rate_limit[1]
         rate = f"gpc0_rate({seconds:d}s)"
-        yield f" stick-table type ipv6 size {MAX_RATED_CLIENTS} expire {2 * seconds:d}s store {rate}"
+        yield f" stick-table type binary len 8 size {MAX_RATED_CLIENTS} expire {2 * seconds:d}s store {rate}"
     if challenges.takes_foreign(route):
         yield from _limit_rate(backend, challenges.FOREIGN)
         yield from challenges.backend_rules(route)
@@ -202,7 +202,8 @@ def _limit_rate(backend: Backend, condition: str = "TRUE") -> Iterator[str]:
     if backend.route.rate_limit is None:
         return
     requests, seconds = backend.route.rate_limit
-    yield f" http-request track-sc2 var(txn.client),ipmask(32,64) table {word(backend.name)} if {condition}"
+    key = "var(txn.client),ipmask(32,64),concat(/,txn.entry),sha1"  # each route counts for itself
+    yield f" http-request track-sc2 {key} table {word(backend.name)} if {condition}"
     too_many = page(429, "Too many requests", "Please try again later.")
     yield f"{too_many} hdr Retry-After {seconds:d} if {{ sc_gpc0_rate(2) ge {requests:d} }}"
     yield f" http-request sc-inc-gpc0(2) if {condition}"  # so a refused request does not count
@@ -234,7 +235,7 @@ def _hide_private_files(backend: Backend) -> Iterator[str]:
 
 
 def _redirects(route: Route, settings: Settings) -> Iterator[str]:
-    host = word(route.redirect) if route.redirect else "%[var(txn.host)]"
+    host = "%[var(txn.entry),field(3,/)]" if route.redirect else "%[var(txn.host)]"
     https = f" http-request redirect code 308 location {settings.origin(host, secure=True)}%[pathq]"
     if route.tls == OFF:  # a client may have used another host's certificate
         yield f" http-request deny deny_status 421 if {TLS}"

@@ -6,6 +6,7 @@ A file is named for its host and content, so the names tell which certificates a
 import asyncio
 import hashlib
 import json
+import os
 import re
 import ssl
 import time
@@ -28,7 +29,9 @@ _BLOCK = re.compile(r"-----BEGIN [A-Z ]+-----\n(?:[A-Za-z0-9+/=]+\n)+-----END [A
 MAX_PAYLOAD = 15_000
 """A certificate must fit into HAProxy's buffer to be loaded at run time."""
 MAX_CHANGES = 100
-"""More certificates are loaded faster by a reload."""
+"""More certificates are loaded faster by a reload. Only a worker that has none gets one for them, because
+several reloads in a row would end the streams of the oldest worker.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,18 +56,20 @@ def store(process: MasterProcess, certificates: Certificates) -> StoredCertifica
     """
     previous = load(process)
     stored = StoredCertificates(thumbprint=certificates.acme_thumbprint)
+    present = {entry.path for entry in os.scandir(process.directory) if entry.name.endswith(".pem")}
     for host, pem in certificates.pems.items():
-        path = process.directory / f"{hashlib.sha256(host.encode() + pem).hexdigest()[:32]}.pem"
-        if path.exists() or not (problem := _problem(process.write("candidate", pem))):
-            stored.paths[host] = str(path if path.exists() else process.write(path.name, pem))
+        name = f"{hashlib.sha256(host.encode() + pem).hexdigest()[:32]}.pem"
+        path = f"{process.directory}/{name}"
+        if path in present or not (problem := _problem(process.write("candidate", pem))):
+            stored.paths[host] = path if path in present else str(process.write(name, pem))
             continue
         stored.unusable[host] = problem
         if host in previous.paths:
             stored.paths[host] = previous.paths[host]
     process.write(_INDEX, json.dumps(asdict(stored)).encode())
-    for path in {process.directory / "candidate", *process.directory.glob("*.pem")}:
-        if str(path) not in stored.paths.values():
-            path.unlink(missing_ok=True)
+    for name in present - set(stored.paths.values()):
+        Path(name).unlink(missing_ok=True)
+    (process.directory / "candidate").unlink(missing_ok=True)
     return stored
 
 
@@ -95,7 +100,7 @@ async def sync(directory: Path, paths: Mapping[str, str]) -> bool:
     present = parse_list(await runtime.ask(socket, f"show ssl crt-list {listing}"))
     if present == wanted.keys():
         return True
-    if len(present ^ wanted.keys()) > MAX_CHANGES:
+    if not present and len(wanted) > MAX_CHANGES:
         return False
     for path in sorted(wanted.keys() - present):
         pem = payload(await asyncio.to_thread(Path(path).read_bytes))

@@ -11,8 +11,8 @@ from swarmpy.features.routes.adapter.proxy.syntax import word
 from swarmpy.model.labels.routes import AUTO, Route
 from swarmpy.model.routes import SELF_CHECK_PREFIX, ProxyConfig
 
-HOSTS_FILE = "acme.list"
-"""The hosts for which the proxy answers every token."""
+HOSTS_FILE = "acme.map"
+"""The hosts for which the proxy answers every token. It changes at run time."""
 TOKENS_FILE = "tokens.map"
 """The cluster's own tokens. It changes at run time."""
 FOREIGN = "{ var(txn.foreign_token) -m found }"
@@ -26,15 +26,17 @@ def takes_foreign(route: Route) -> bool:
     return route.path == "/" and not route.host.startswith("*") and not route.redirect
 
 
-def hosts(config: ProxyConfig) -> str:
-    """Return the content of HOSTS_FILE."""
-    routes = [one.route for one in config.backends]
+def hosts(config: ProxyConfig) -> dict[str, str]:
+    """Return the entries of HOSTS_FILE."""
+    routes = [route for backend in config.backends for route in backend.routes]
     if dashboard := config.settings.dashboard_route:
         routes.append(dashboard)
     answered = {route.host for route in routes if route.tls == AUTO}
     if config.acme_tokens is not None:
-        answered -= {one.route.host for one in config.backends if takes_foreign(one.route)}
-    return "".join(f"{word(host)}\n" for host in sorted(answered))
+        answered -= {
+            route.host for one in config.backends if takes_foreign(one.route) for route in one.routes
+        }
+    return {word(host): "1" for host in answered}
 
 
 def tokens(config: ProxyConfig) -> dict[str, str]:
@@ -48,7 +50,7 @@ def frontend_rules(directory: str, thumbprint: str) -> Iterator[str]:
     is_challenge = "{ var(txn.token) -m found }"
     yield f" acl own_token var(txn.token) -m beg {SELF_CHECK_PREFIX}"
     yield f" acl own_token str(token:),concat(,txn.token),map_str({directory}/{TOKENS_FILE}) -m found"
-    yield f" acl own_token var(txn.host) -m str -f {directory}/{HOSTS_FILE}"
+    yield f" acl own_token var(txn.host),map_str({directory}/{HOSTS_FILE}) -m found"
     if thumbprint:
         answer = f"status 200 content-type text/plain lf-string %[var(txn.token)].{word(thumbprint)}"
         yield f" http-request return {answer} if {is_challenge} own_token"

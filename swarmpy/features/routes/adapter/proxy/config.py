@@ -1,13 +1,13 @@
 """Rendering of HAProxy's configuration files. Pure.
 
-One frontend finds a request's backend in a map, by the longest prefix of HOST/PATH/. Each route has a
-backend (backends.py), and during a canary release a second one.
+One frontend finds a request's backend in a map, by the longest prefix of HOST/PATH/ (hosts.py). Each route
+leads to a backend (backends.py), and during a canary release to a second one.
 """
 
 import hashlib
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from importlib import resources
 from ipaddress import ip_address
 from typing import NamedTuple
@@ -17,6 +17,7 @@ from swarmpy.features.routes.adapter.proxy import (
     challenges,
     dashboard,
     forward_auth,
+    hosts,
     lent_slots,
     versions,
 )
@@ -32,6 +33,7 @@ from swarmpy.features.routes.adapter.proxy.backends import (
     cookie_name,
     stream_marks,
 )
+from swarmpy.features.routes.adapter.proxy.hosts import NO_ROUTE
 from swarmpy.features.routes.adapter.proxy.syntax import TLS, own_page, page, page_file, with_lua, word
 from swarmpy.model.labels.routes import (
     ANY_HOST,
@@ -51,7 +53,6 @@ from swarmpy.model.routes import (
 from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS
 
 MAIN_FILE, SHARES_FILE, WORKER_SOCKET = "haproxy.cfg", "shares.map", "run/worker.sock"
-NO_ROUTE = "no-route"
 SCRIPT_FILE, CERTIFICATES_FILE = "requests.lua", "certificates.list"
 PAGES_FILE = "pages.list"
 """Each backend with an error page of its own, and that page's file."""
@@ -78,7 +79,10 @@ _SEPARATORS = 4 * MAX_HEADERS + 2
 _SCRIPT = resources.files(__package__).joinpath(SCRIPT_FILE).read_text()
 _SERVER_LINE = re.compile(r"\n server .*")
 _IS_HOST = "-m reg '^[][A-Za-z0-9._:-]+$'"
-_RESUME_STATE = " unique-id-format %b/%[var(txn.start)]/{hops}/%[var(txn.resumed_last,1)]/%[var(sess.peer)]"
+_RESUME_STATE = (
+    " unique-id-format %[var(txn.entry,/),concat(/,txn.route),word(1,/)]"  # the route, or else the backend
+    "/%[var(txn.start)]/{hops}/%[var(txn.resumed_last,1)]/%[var(sess.peer)]"
+)
 """What RESUME and HANDOVER send in the PROXY protocol header. HAProxy allows 128 bytes.
 
 It is made before the first attempt. A request that falls to RESUME later may have reached a task meanwhile,
@@ -109,6 +113,7 @@ class Rendered:
     files: dict[str, str]
     generation: str
     pages: Mapping[str, bytes]
+    host_maps: hosts.Maps = field(default_factory=dict)
 
 
 class _Inputs(NamedTuple):
@@ -119,10 +124,6 @@ class _Inputs(NamedTuple):
     thumbprint: str
     ipv6: bool
     uploads: int
-
-
-def _words(texts: Iterable[str]) -> str:
-    return " ".join(map(word, texts))
 
 
 class Renderer:
@@ -139,6 +140,8 @@ class Renderer:
         """These two are by backend name."""
         self._frame: tuple[_Inputs, Rendered] | None = None
         """The files without the backends' sections and without what else changes at run time."""
+        self._hosts: tuple[object, hosts.Maps, dict[str, str]] = None, {}, {}
+        """What the maps of hosts depend on, their entries, and their files."""
 
     def render(
         self,
@@ -177,11 +180,20 @@ class Renderer:
         self._shapes = shapes
         self._sections = sections
         self._frame = inputs, frame
-        files = frame.files | _runtime_maps(config, epoch)
+        host_maps, host_files = self._render_hosts(config)
+        files = frame.files | host_files | _runtime_maps(config, epoch)
         named = sorted(item for item in certificates.items() if item[0] != ANY_HOST)
         files[CERTIFICATES_FILE] += "".join(f"{word(path)} {word(host)}\n" for host, path in named)
         files[MAIN_FILE] = "\n".join([files.pop(MAIN_FILE), *sections.values(), ""])
-        return replace(frame, files=files)
+        return replace(frame, files=files, host_maps=host_maps)
+
+    def _render_hosts(self, config: ProxyConfig) -> tuple[hosts.Maps, dict[str, str]]:
+        routes = [(one.name, one.route, one.aliases) for one in config.backends]
+        inputs = routes, config.settings, config.acme_tokens is None
+        if inputs != self._hosts[0]:
+            maps = hosts.maps(config)
+            self._hosts = inputs, maps, {name: hosts.render(entries) for name, entries in maps.items()}
+        return self._hosts[1:]
 
     def _render_sections(self, backends: Iterable[Backend], inputs: _Inputs) -> dict[str, str]:
         arguments = inputs.config.settings, self._directory, inputs.uploads
@@ -191,7 +203,7 @@ class Renderer:
 def _without_servers(backend: Backend) -> Backend:
     """Return the backend without what the runtime API changes."""
     canary = backend.canary and CanaryServers(backend.canary.version, 0)
-    return replace(backend, servers=(), canary=canary, versions=(), standby=(), held_until=0.0)
+    return replace(backend, servers=(), canary=canary, versions=(), standby=(), held_until=0.0, aliases=())
 
 
 def _render_frame(inputs: _Inputs, directory: str, sections: Iterable[str]) -> Rendered:
@@ -247,9 +259,7 @@ def _static_files(config: ProxyConfig, directory: str, default_certificate: str)
     """Render the files that take a reload, apart from the main one."""
     pages = {pool: one.error_page for one in config.backends if one.error_page for pool in one.pools}
     return {
-        "routes.map": _route_map(config),
         "latency.map": "".join(f"0:{bound} {bucket}\n" for bucket, bound in enumerate(LATENCY_BOUNDS_MS)),
-        challenges.HOSTS_FILE: challenges.hosts(config),
         CERTIFICATES_FILE: f"{word(default_certificate)} default.invalid\n",  # the first is the default
         PAGES_FILE: "".join(f"{word(pool)} {directory}/{page_file(one)}\n" for pool, one in pages.items()),
         LENT_FILE: "".join(f"{name} {one}\n" for name, one in lent_slots.unknown(config).items()),
@@ -300,20 +310,6 @@ def sticky_servers(config: ProxyConfig) -> dict[str, str]:
                     for one in servers
                 )
     return {pool: entry for pool, entry in entries.items() if 0 < len(entry) <= versions.MAX_ENTRY_LENGTH}
-
-
-def _route_map(config: ProxyConfig) -> str:
-    """Render HAProxy's map from host and path to backend.
-
-    A host with any route has an entry for /, so that its other paths do not fall to a wildcard.
-    """
-    entries: dict[str, str] = {}
-    if route := config.settings.dashboard_route:
-        entries[f"{route.host}/"] = dashboard.BACKEND
-    for backend in config.backends:
-        entries.setdefault(f"{backend.route.host}/", NO_ROUTE)
-        entries[f"{backend.route.address}/"] = backend.name
-    return "".join(f"{_words(entry)}\n" for entry in sorted(entries.items(), reverse=True))
 
 
 def _globals(directory: str, buffer_size: int, uploads: int) -> list[str]:
@@ -443,8 +439,8 @@ def _read_request(settings: Settings) -> Iterator[str]:
 
 
 def _lookup(directory: str) -> str:
-    """Return the converters that turn a host into the backend for `txn.path`."""
-    return f"concat(,txn.path,/),map_beg({directory}/routes.map)"
+    """Return the converters that turn a host into the backend for `txn.path`, and set `txn.entry`."""
+    return f"concat(,txn.path,/),map_beg({directory}/{hosts.ROUTES_FILE}),set-var(txn.entry),field(2,/)"
 
 
 def _dispatch_plain(directory: str) -> Iterator[str]:
@@ -551,6 +547,8 @@ def _resume_frontend(directory: str, config: ProxyConfig) -> Iterator[str]:
     yield _RESUME_STATE.format(hops="%[var(txn.hops,0)]")
     yield from access_log.SENDER_RULES
     yield f" http-request set-var(txn.route) {state(1)},regsub([.]canary$,)"
+    yield f" http-request set-var(txn.entry) var(txn.route),map_str({directory}/{hosts.NAMES_FILE})"
+    yield " http-request set-var(txn.route) var(txn.entry),field(2,/)"
     yield f" http-request set-var(txn.start) {state(2)},add(0)"
     yield f" http-request set-var(txn.hops) {state(3)},add(1)"
     yield f" http-request set-var(txn.last) int(1) if {{ {state(4)} -m str 1 }}"

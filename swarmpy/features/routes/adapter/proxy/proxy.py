@@ -1,9 +1,9 @@
 """The `Proxy` port on HAProxy.
 
-Servers, versions, shares and certificates change through the runtime API. Any other change is a reload, after
-which the old worker only finishes its requests. The files always hold the whole state, and the running
-process is compared with them, so a restarted daemon adopts it without a reload. A reload also executes the
-program again, which is how an update of HAProxy or of its libraries takes effect.
+Hosts, servers, versions, shares and certificates change through the runtime API. Any other change is a
+reload, after which the old worker only finishes its requests. The files always hold the whole state, and the
+running process is compared with them, so a restarted daemon adopts it without a reload. A reload also
+executes the program again, which is how an update of HAProxy or of its libraries takes effect.
 """
 
 import asyncio
@@ -22,6 +22,7 @@ from swarmpy.features.routes.adapter.proxy import (
     backends,
     certificates,
     challenges,
+    hosts,
     lent_slots,
     reachability,
     runtime,
@@ -97,6 +98,8 @@ class HAProxy:
         self._idle_pools: tuple[object, Mapping[str, PoolTraffic]] = None, {}
         self._certified: tuple[Mapping[str, str], int] | None = None
         """The certificates that the current worker has, and its PID."""
+        self._mapped: tuple[hosts.Maps, int] | None = None
+        """The same for its maps of hosts."""
         self._lending: tuple[int, asyncio.Task[None]] | None = None
         """The current worker's PID, and the task that tells it which slots the old workers use."""
 
@@ -112,7 +115,7 @@ class HAProxy:
             if not running or self._written is None or self._written.config != config:
                 self._epoch = time.time() - asyncio.get_running_loop().time()
                 self._written = await _in_thread(lambda: self._writer.write(config, self._epoch))
-            _, generation, stored = self._written
+            _, generation, stored, host_maps = self._written
             worker = await self._identify_unless_hung() if running else None
             if worker is None:
                 await self._start(namespace, generation)
@@ -120,7 +123,7 @@ class HAProxy:
             pid, loaded = worker
             self._lend_slots(pid)
             try:
-                if loaded != generation or not await self._sync_certificates(pid, stored.paths):
+                if loaded != generation or not await self._sync_hosts(pid, stored.paths, host_maps):
                     await self._reload(generation)
                     self._certified = (stored.paths, (await self._identify())[0])
             except ProxyError:
@@ -138,8 +141,13 @@ class HAProxy:
             await self._retire_workers()
             return stored.unusable
 
-    async def _sync_certificates(self, pid: int, paths: Mapping[str, str]) -> bool:
-        """Return whether the worker has these certificates now. Otherwise it takes a reload."""
+    async def _sync_hosts(self, pid: int, paths: Mapping[str, str], maps: hosts.Maps) -> bool:
+        """Return whether the worker has these certificates and maps now. Otherwise it takes a reload."""
+        if self._mapped != (maps, pid):
+            self._mapped = None
+            if not await hosts.sync(self._worker_socket, self._process.directory, maps):
+                return False
+            self._mapped = (maps, pid)
         if self._certified != (paths, pid) and await certificates.sync(self._process.directory, paths):
             self._certified = (paths, pid)
         return self._certified == (paths, pid)

@@ -4,7 +4,7 @@ import os
 from typing import NamedTuple
 
 from swarmpy.adapters.linux.meminfo import read_memory
-from swarmpy.features.routes.adapter.proxy import certificates
+from swarmpy.features.routes.adapter.proxy import certificates, hosts
 from swarmpy.features.routes.adapter.proxy.config import Renderer
 from swarmpy.features.routes.adapter.proxy.process import MasterProcess
 from swarmpy.features.routes.adapter.proxy.syntax import PAGE_PREFIX
@@ -17,6 +17,7 @@ class Written(NamedTuple):
     config: ProxyConfig
     generation: str
     certificates: certificates.StoredCertificates
+    host_maps: hosts.Maps
 
 
 class ConfigWriter:
@@ -62,5 +63,5 @@ class ConfigWriter:
             for path in process.directory.glob(f"{PAGE_PREFIX}*"):
                 if path.name not in rendered.pages:
                     path.unlink()
-        self._last = Written(config, rendered.generation, stored), rendered.files
+        self._last = Written(config, rendered.generation, stored, rendered.host_maps), rendered.files
         return self._last[0]
