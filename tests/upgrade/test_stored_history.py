@@ -1,6 +1,5 @@
 """The history, the checkpoint and the addresses' journal that releases since 0.5.0 wrote are understood."""
 
-import shutil
 import subprocess
 from functools import cache
 from types import SimpleNamespace
@@ -10,7 +9,6 @@ import pytest
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.volumes import copies
 from swarmpy.features.addresses.agent import journal
-from swarmpy.features.checkpoints.adapter.exchange import DirectoryExchange
 from swarmpy.features.history.adapter.logs import FileLogs
 from swarmpy.features.history.adapter.records import SqliteRecords
 from swarmpy.features.history.plan.records import unpack
@@ -19,7 +17,6 @@ from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import within
 from swarmpy.model.streams.kept_logs import OUTPUT, REQUESTS, Query
 from swarmpy.model.streams.records import DAY, Event, Period, Span
-from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.streams import backup_file
 from tests.upgrade.release import BACKUPS, OTHER_FILES, STATES, passphrase, since
 
@@ -64,14 +61,11 @@ def test_every_record_of_the_timeline_and_the_charts_opens(files, state, kind, c
 
 
 @pytest.mark.parametrize("version", ["0.5.0", "0.6.0", "0.7.0", "0.8.0"])
-async def test_the_checkpoint_on_disk_is_the_one_in_the_state(files, state):
+def test_the_checkpoint_on_disk_is_the_one_in_the_state(files, state):
     [checkpoint] = state.checkpoints
     assert (checkpoint.service, checkpoint.volumes, checkpoint.phase) == ("wiki", ("wiki",), "kept")
-    volume = LocalVolume(name="wiki", mountpoint=str(files / "wiki/_data"))
-    exchange, copy = DirectoryExchange(None, ()), files / "wiki" / copies.DIRECTORY
-    assert await exchange.old_number(volume) == checkpoint.number
-    shutil.rmtree(copy, ignore_errors=True)  # as the agent does with the copy of a later snapshot
-    await exchange.adopt_old(volume)
+    assert copies.asides(files / "wiki") == [checkpoint.number]
+    copy = copies.path_in(files / "wiki", checkpoint.number)
     record = copies.read_record(copy)
     assert (record.number, record.state) == (checkpoint.number, "complete")
     assert (copy / "_data/versions").read_text() == "1\n"

@@ -54,7 +54,7 @@ def has_run(state: ClusterState, release: Release) -> bool:
 
 
 def unrepaired_failure(state: ClusterState, stack: str, before: int | None = None) -> Release | None:
-    """Return the first of the last releases that ran new code and did not succeed, if there are any.
+    """Return the first of the last releases that ran new code and failed, and that a snapshot undoes.
 
     The snapshots before the others may have its damage. A return to a snapshot ends the series. A rollback of
     code repairs nothing, so it does not.
@@ -68,5 +68,6 @@ def unrepaired_failure(state: ClusterState, stack: str, before: int | None = Non
         if has_run(state, item) and not item.was_undone:
             if item.state == "succeeded":
                 break
-            first = item
+            if item.snapshot != "":
+                first = item
     return first

@@ -302,6 +302,18 @@ class Owner:
             offer = _CHECKPOINT.search(result.output.text + status.text)
             if offer and self._rng.random() < 0.7:
                 await self._restore_service(shop, offer[1], _ledger_time(f"{offer[2]}Z"))
+            elif code.web.startswith(BAD_WEB) and self._version % 2:
+                await self._restore_with_folder(shop)
+
+    async def _restore_with_folder(self, shop: Shop) -> None:
+        """A service that writes to a folder has no checkpoint, and returns to before the failed releases."""
+        own = shop.volumes_of("web")
+        if (undo := self._releases[shop.name].undo) and not shop.folders.keys().isdisjoint(own):
+            contents = {one: undo.contents[one] for one in own}
+            self.counts["restored folders"] += 1
+            await self._follow(
+                replace(undo, command=f"swarmpy service restore {shop.name}_web", contents=contents)
+            )
 
     async def _restore_service(self, shop: Shop, command: str, taken_at: float) -> None:
         """Return to a checkpoint, which has the old version's last row. The failed one's rows are kept."""

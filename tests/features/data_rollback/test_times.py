@@ -4,6 +4,7 @@ import asyncio
 import re
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan import moments
 from swarmpy.model import commands as c
@@ -103,6 +104,9 @@ def test_a_newer_copy_of_one_volume_is_named_and_never_mixed_with_an_older_one(s
 
 
 def test_a_snapshot_has_its_release_after_that_has_expired(shop, monkeypatch):
+    def with_pruned_images(*arguments, read=history.specs_of):
+        return {name: replace(spec, pushed_image="pruned") for name, spec in read(*arguments).items()}
+
     async def scenario():
         shop.is_watching = False
         key = await shop.snapshot()
@@ -110,6 +114,10 @@ def test_a_snapshot_has_its_release_after_that_has_expired(shop, monkeypatch):
         for version in (3, 4, 5):
             await shop.deploy(version)
         assert history.releases_of(await shop.state(), "shop")[0].number > 2
+        with monkeypatch.context() as patch:
+            patch.setattr(history, "specs_of", with_pruned_images)
+            with pytest.raises(FailedPrecondition, match="was pruned, so nothing was changed"):
+                await shop.roll_back(snapshot=key[:12])
         assert (await shop.roll_back(snapshot=key[:12]))["target"]["number"] == 2
         assert (await shop.ended()).state == "succeeded"
         assert [tag for _, _, tag in shop.containers()] == [b"2"] * 3

@@ -39,16 +39,24 @@ def code_of(state: ClusterState, stack: str, moment: Moment) -> tuple[ClusterSta
     A snapshot from before the stack's first release has no code, so the present code stays.
     """
     state, release = moment.with_release(state)
-    if release is not None:
-        return state, release
     present = present_number(state, stack)
     scope = moment.manifest.scope
-    if scope and (scope.stack, scope.release) == (stack, history.first_number(state, stack)):
+    if (
+        release is None
+        and scope
+        and (scope.stack, scope.release) == (stack, history.first_number(state, stack))
+    ):
         return state, history.numbered(state, stack, present)
+    problem = f"the release of {short_time(moment.taken_at)} is not on record"
+    if release is not None:
+        pushed = (spec for spec in history.specs_of(state, release).values() if spec.pushed_image)
+        if not (pruned := {spec.name for spec in pushed if spec.pushed_image not in state.images}):
+            return state, release
+        problem = f"the image that {listed(pruned)} had in release {release.number} was pruned"
     command = data.return_command(stack, moment.id or "ID", ("--to", str(present)))
     raise FailedPrecondition(
-        f"the release of {short_time(moment.taken_at)} is not on record, so nothing was changed. If the "
-        f"present code can read the data of that time, return the data alone with '{command}'"
+        f"{problem}, so nothing was changed. If the present code can read the data of that time, return the "
+        f"data alone with '{command}'"
     )
 
 

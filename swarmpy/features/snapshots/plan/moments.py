@@ -60,7 +60,7 @@ class Moment:
         if known := state.releases.get(self.saved.release.id):
             return state, known
         lacking = (one for one in self.saved.specs if one.id not in state.release_specs)
-        return state.with_unstamped(map(Put, (*lacking, self.saved.release))), self.saved.release
+        return state.with_unstamped([*map(Put, lacking), Put(self.saved.release)]), self.saved.release
 
 
 def snapshot_of(entries: Entries) -> str:
