@@ -158,7 +158,8 @@ class _Rollback(Replacement):
         if self._data.phase != "stopping":
             return
         labels = {_key(one): one.labels for one in self._data.volumes}
-        kept = await kept_data.keep(self._leader, phases.scope_of(self._release, self._data.volumes))
+        scope = phases.scope_of(self._leader.state, self._release, self._data.volumes)
+        kept = await kept_data.keep(self._leader, scope)
         if kept.warnings:
             restores = await self._keep_on_nodes(parts, kept.warnings[-1])
             await self._enter(replace(self._data, phase="replacing", kept=restores))

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.data_rollback.plan import creation
 from swarmpy.features.snapshots.plan import uploads
-from swarmpy.features.stacks.plan.releases import execution, steps
+from swarmpy.features.stacks.plan.releases import coverage, execution, steps
 from swarmpy.features.stacks.plan.releases.ledger import MAX_REASON_LENGTH, Ledger
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AdvanceData, Result
@@ -85,20 +85,24 @@ def _advance(
         ledger.apply(_halts(state, release, command.data))
     if stored.data and not stored.data.kept and (local := [one for one in command.data.kept if one.copy]):
         run = uploads.of_copies(
-            state, local[0].id, scope_of(release, local), local[0].copy, local[0].taken_at
+            state, local[0].id, scope_of(state, release, local), local[0].copy, local[0].taken_at
         )
         ledger.apply([Put(run, "replaced data stays on its node")])
     return ledger.changes, Result(id=release.id)
 
 
-def scope_of(release: Release, restores: Iterable[VolumeRestore]) -> SnapshotScope:
-    """Return the scope of the snapshot that keeps what a release replaces. One service's names no stack."""
-    return SnapshotScope(
-        reason="replaced",
-        stack="" if release.returns_one_service else release.stack,
-        release=0 if release.is_standalone else release.number,
-        volumes=tuple((one.name, one.target) for one in restores),
-    )
+def scope_of(state: ClusterState, release: Release, restores: Iterable[VolumeRestore]) -> SnapshotScope:
+    """Return the scope of the snapshot that keeps what a release replaces.
+
+    It names the stack if it has all of the stack's data, or if no ID is recorded by which to find it.
+    """
+    keys = tuple((one.name, one.target) for one in restores)
+    present = coverage.of_stack(state, release.stack)
+    is_whole = all(key in keys for key, one in present.items() if one.is_written and not one.stays)
+    if release.is_standalone:
+        return SnapshotScope(reason="replaced", volumes=keys)
+    stack = release.stack if is_whole or release.snapshot is None else ""
+    return SnapshotScope(reason="replaced", stack=stack, release=release.number, volumes=keys)
 
 
 def outdated_checkpoints(now: int, state: ClusterState, restores: Iterable[VolumeRestore]) -> Iterator[Put]:

@@ -200,9 +200,10 @@ class ScopedCapture(Capture):
             try:
                 async with asyncio.timeout(OPEN_TIMEOUT):
                     await self._resources.turns.create(self._restic, self._repository)
-                    await clear_locks(
-                        self._leader.open_stream, self._restic, self._repository, self._state.nodes
-                    )
+                    async with self._resources.turns.manifest:  # restic retries to read a lock that has gone
+                        await clear_locks(
+                            self._leader.open_stream, self._restic, self._repository, self._state.nodes
+                        )
                     await super()._open()
             except TimeoutError:
                 raise ResticError("the repository does not answer") from None
