@@ -108,10 +108,13 @@ def of_stack(state: ClusterState, stack: str, manifest: Manifest) -> Entries:
     services = history.service_names(state, stack)
     present = data_of(state, services)
     began_at = _began_at(state, stack)
-    if manifest.scope and manifest.scope.stack == stack and manifest.own_volumes == manifest.volumes:
+    releases = history.releases_of(state, stack)
+    is_own = manifest.scope is not None and manifest.scope.stack == stack
+    is_own = is_own or any(one.snapshot == manifest.id for one in releases)
+    if is_own and manifest.own_volumes == manifest.volumes:
         own = (one for one in manifest.volumes if one.taken_at > began_at - MAX_LEAD or not is_path(one.name))
         return {(one.name, sources.holder_id(state, one)): one for one in sorted(own, key=_precedence)}
-    for release in history.releases_of(state, stack):
+    for release in releases:
         services.update(history.specs_of(state, release))
     used = [one for one in manifest.volumes if any(user.service in services for user in one.users)]
     last = max(used, key=lambda one: one.taken_at, default=None)
