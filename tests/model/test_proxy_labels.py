@@ -73,7 +73,18 @@ def test_routers(text, expected):
         ("m.x.basicauth.usersfile=/users", " !x !x"),
         ("m.x.ipwhitelist.sourcerange=10.1.2.3/8, ::1", ",allow=10.0.0.0/8,allow=::1/128"),
         ("m.x.ipallowlist.sourcerange=::1; m.x.ipallowlist.ipstrategy.depth=2", ",allow=::1/128 !x"),
-        ("m.x.forwardauth.address=http://sso", " !x"),
+        (
+            "m.x.forwardAuth.address=http://sso:9091/verify; m.x.forwardAuth.trustForwardHeader=true;"
+            "m.x.forwardAuth.authResponseHeaders=Remote-User, Remote-Groups",
+            ",forward-auth=http://sso:9091/verify Remote-User Remote-Groups",
+        ),
+        ("m.x.forwardauth.address=https://sso.example.com", " !x"),
+        ("m.x.forwardauth.address=none", " !x"),
+        ("m.x.forwardauth.trustforwardheader=true", " !x"),
+        (
+            "m.x.forwardauth.address=http://sso; m.x.forwardauth.authresponseheadersregex=^X-",
+            ",forward-auth=http://sso/ !x",
+        ),
         ("m.x.plugin.bouncer.enabled=true", " !x"),
         ("m.x.chain.middlewares=y,z@docker; m.y.compress=true; m.z.retry.attempts=2", ",compress=true"),
         ("m.x.chain.middlewares=x", " !x"),

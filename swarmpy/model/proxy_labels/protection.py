@@ -29,6 +29,12 @@ def values_of(route: Route) -> dict[str, tuple[str, ...]]:
     return {key: values for key, values in found.items() if values}
 
 
+def without(route: Route, keys: Collection[str] = KEYS) -> Route:
+    """Return the route without those of the `KEYS` that are among `keys`."""
+    names = (key.replace("-", "_") for key in KEYS if key in keys)
+    return route._replace(**{name: Route._field_defaults[name] for name in names})
+
+
 def demands(
     route: Route, siblings: Sequence[Route], sites: Sequence[Site], skipped: Collection[str]
 ) -> Iterator[Demand]:
@@ -38,7 +44,7 @@ def demands(
     """
     if route.redirect:
         return
-    bare = route._replace(allow=(), basic_auth=())
+    bare = without(route)
     by_path = {site.route.path: site.having(host=route.host) for site in _standing_for(route.host, sites)}
     above = routes.serving([site.route for site in by_path.values()], route)
     own = (

@@ -64,6 +64,13 @@ def _basic_auth(site: Site, name: str, fields: Fields) -> Site:
     return site.with_users(name, listed(fields["users"]))
 
 
+def _forward_auth(site: Site, name: str, fields: Fields) -> Site:
+    address = fields.get("address", "")
+    value = " ".join((address, *listed(fields.get("authresponseheaders", ""))))
+    reason = "forward-auth takes only a service's name as its host, and no header that the proxy sets"
+    return site.with_option(name, "forward-auth", [value] if address else [], reason)
+
+
 def _allow_list(site: Site, name: str, fields: Fields) -> Site:
     return site.with_networks(name, listed(fields.get("sourcerange", "")))
 
@@ -129,6 +136,13 @@ def _retry(site: Site, _name: str, _fields: Fields) -> Site:
 
 _KINDS: dict[str, tuple[Callable[[Site, str, Fields], Site], tuple[str, ...]]] = {
     "basicauth": (_basic_auth, ("users", "realm", "removeheader")),
+    "forwardauth": (
+        _forward_auth,
+        (
+            *("address", "authresponseheaders", "addauthcookiestoresponse", "trustforwardheader"),
+            *("preservelocationheader", "maxresponsebodysize", "headerfield", "tls.insecureskipverify"),
+        ),
+    ),
     "ipallowlist": (_allow_list, ("sourcerange", "rejectstatuscode")),
     "ipwhitelist": (_allow_list, ("sourcerange",)),
     "ratelimit": (_rate_limit, ("average", "period", "burst")),

@@ -225,3 +225,23 @@ async def test_an_existing_open_route_is_a_problem_and_stops_nothing(shop):
     assert "without basic-auth, sso@file" in problem.detail
     await shop.run(*shlex.split(problem.fix.partition("with: swarmpy")[2]))
     assert not shop.problems
+
+
+SSO = """  sso:
+    image: authelia
+    labels:
+      traefik.http.middlewares.sso.forwardauth.address: http://sso:9091/verify
+      traefik.http.middlewares.sso.forwardauth.authResponseHeaders: Remote-User
+"""
+
+
+@pytest.mark.parametrize("flag", ["--label-routes", "--route=web=shop.test"])
+async def test_forwardauth_becomes_the_routes_option(shop, flag):
+    elsewhere = one_service("sso", SSO.replace("//sso", "//elsewhere"))
+    assert "which stack shop does not have" in await shop.deploy(elsewhere, flag, code=1)
+    await shop.deploy(one_service("sso", SSO), flag)
+    assert str(shop.routes["shop.test"].forward_auth) == "http://sso:9091/verify Remote-User"
+    assert shop.spec("sso").is_proxied
+    assert "Stack shop is up to date" in await shop.deploy(one_service("sso", SSO))
+    await shop.deploy(one_service(""))
+    assert shop.routes["shop.test"].forward_auth, "a file that omits a protection does not lift it"

@@ -275,11 +275,7 @@ def _fitted(route: Route, declared: Route | None, skipped: Sequence[str]) -> Rou
     """Return a site's route with the certificate of the file's route for its host, and without `skipped`."""
     if declared is not None:
         route = route._replace(tls=declared.tls, secret=declared.secret)
-    if "allow" in skipped:
-        route = route._replace(allow=())
-    if "basic-auth" in skipped:
-        route = route._replace(basic_auth=())
-    return route
+    return protection.without(route, skipped)
 
 
 def _forget_dependencies(labels: dict[str, str], names: set[str]) -> None:
@@ -293,5 +289,5 @@ def flags_for(stack: str, found: Mapping[str, Sequence[Route]]) -> Iterator[str]
     """Yield the values of `--route` that give the same routes. Their protections follow from the labels."""
     for name, listed in found.items():
         for route in listed:
-            text = routes.format_routes([route._replace(allow=(), basic_auth=())])
+            text = routes.format_routes([protection.without(route)])
             yield f"{name.removeprefix(f'{stack}_')}={text}"
