@@ -168,9 +168,10 @@ def test_the_local_copy_is_the_way_back_while_both_holders_are_down(tmp_path):
             cluster.kill(name, "node")
         output = shop.deploy(2)
         assert shop.shell("cat /data/schema") == "2"
-        assert "--no-snapshot" in shop.undo(output, status=1)
-        shop.undo(output, "--no-snapshot")
+        output = shop.undo(output)
         assert shop.shell("cat /data/schema") == "1"
+        shop.undo(output)  # the node has kept the replaced data
+        assert shop.shell("cat /data/schema") == "2"
 
 
 def test_many_small_files_and_an_uncached_log_get_their_snapshots(tmp_path):
