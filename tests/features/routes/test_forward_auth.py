@@ -154,3 +154,14 @@ def test_a_clone_asks_its_own_copy_or_keeps_only_its_password(site, name, expect
 def test_it_waits_for_the_upgrade():
     with pytest.raises(FailedPrecondition, match="routes with forward-auth need swarmpy"):
         Cluster().deploy("web", "a.test,port=80,forward-auth=http://web")
+
+
+def test_a_preview_asks_its_own_copy_with_its_own_host(site):
+    flag = "web=tool.test,port=80,forward-auth=http://s_auth/?rd=https://tool.test/in Remote-User"
+    site.follow(flag, previews="*", preview_domain="dev.test")
+    site.push(project(""))
+    preview = next(one.id for one in site.state.follows if one.parent)
+    site.build(stack=preview)
+    assert asked(site) == {"s_auth": 1, f"{preview}_auth": 1}
+    [route] = site.state.service_named(f"{preview}_web").view.routes
+    assert route.forward_auth.target == f"/?rd=https://{route.host}/in"
