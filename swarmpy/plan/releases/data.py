@@ -7,11 +7,14 @@ from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.labels import cron
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.model.specs import SECOND, ServiceSpec, service_view
+from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.releases import history, specs
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_LEAD = 120 * SECOND
 """A snapshot that is older than its release by more than this belongs to an earlier attempt."""
+LIFETIME = 7 * DAY
+"""How long the snapshot that undoes a release or a command is kept."""
 
 
 def return_command(stack: str, snapshot_id: str, names: Iterable[str] = ()) -> str:
@@ -68,6 +71,6 @@ def unrepaired_failure(state: ClusterState, stack: str, before: int | None = Non
         if has_run(state, item) and not item.was_undone:
             if item.state == "succeeded":
                 break
-            if item.snapshot != "":
+            if item.snapshot != "" and state.at < item.created_at + LIFETIME:
                 first = item
     return first

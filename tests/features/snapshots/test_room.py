@@ -167,3 +167,13 @@ def test_no_way_back_goes_while_there_is_room_or_history(disk, seed):
     if precious.intersection(erased(steps)):
         assert sum(disk.sizes[key] for key in precious) > ceiling
         assert {item.id for item in disk.parts} <= precious
+
+
+def test_another_volumes_checkpoint_does_not_outdate_the_snapshot_before_an_update(disk):
+    disk.snapshot("reason=release", a=5)
+    disk.snapshot("reason=replaced", a=5)
+    disk.snapshot("reason=release", "release=7", b=5)
+    disk.snapshot(a=5, b=5)
+    steps, _ = disk.give_way(ceiling=10)
+    assert erased(steps)[0] == "a1"
+    assert not any(text.endswith(" of ") for step in steps for text in step.lost)

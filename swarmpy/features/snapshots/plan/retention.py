@@ -32,7 +32,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import EXCLUDED
 from swarmpy.plan.cluster.defaults import BUILT_IN_KEEP, NEW_REPOSITORY_KEEP
 from swarmpy.plan.problem_types import DAY, HOUR
-from swarmpy.plan.releases.data import unrepaired_failure
+from swarmpy.plan.releases.data import LIFETIME, unrepaired_failure
 from swarmpy.plan.volumes.lineage import predecessors
 from swarmpy.plan.volumes.saved import Key, last_good, volume_entries
 from swarmpy.state.cluster_state import ClusterState
@@ -40,7 +40,6 @@ from swarmpy.state.cluster_state import ClusterState
 PRUNE_INTERVAL = 23 * HOUR
 """Pruning reads and rewrites much, so it runs about once a day."""
 PROBE_LIFETIME = HOUR
-WEEK = 7 * DAY
 MAX_PER_STACK = 10
 """How many of a stack's snapshots are kept, of those before releases and of those that one user asked for."""
 MONTH = 31 * DAY
@@ -77,7 +76,7 @@ def expired(now: int, stored: Sequence[ResticSnapshot], policy: Mapping[str, int
         counted = list(dict.fromkeys(occasions.values()))
         if reason in ("release", "request"):
             counted = counted[-MAX_PER_STACK:]
-        kept.update(item for item in items if occasions[item] in counted and item.time > now - WEEK)
+        kept.update(item for item in items if occasions[item] in counted and item.time > now - LIFETIME)
     return {item.id for item in _manifests(stored) if item not in kept}
 
 
@@ -85,7 +84,7 @@ def before_failed_releases(now: int, state: ClusterState, stored: Sequence[Resti
     """Return the IDs of this week's manifests from before the first of a stack's failed releases."""
     found = set()
     for item in _manifests(stored):
-        if item.scope and item.scope.reason == "release" and item.time > now - WEEK:
+        if item.scope and item.scope.reason == "release" and item.time > now - LIFETIME:
             failure = unrepaired_failure(state, item.scope.stack)
             if failure is not None and failure.number == item.scope.release:
                 found.add(item.id)
@@ -204,7 +203,7 @@ def due_for_erasure(
     over. A volume's last snapshot may be a day older than its removal.
     """
     asked = run.scope.volumes if run.scope and run.erases else ()
-    before = now - WEEK - DAY if settings.repository.is_built_in else 0
+    before = now - LIFETIME - DAY if settings.repository.is_built_in else 0
     return [
         one for one in removed_volumes(state) if (one.name, one.node_id) in asked or one.taken_at < before
     ]

@@ -93,19 +93,21 @@ class Order:
     ) -> Iterator[tuple[Rank, str, str]]:
         parts = {item.short_id: item for item in self._parts}
         scopes = [one.scope for one in manifests if one.scope and one.scope.reason == "release"]
-        latest = {one.stack: one.release for one in sorted(scopes, key=lambda one: one.release)}
+        latest = {
+            one.stack or one.volumes: one.release for one in sorted(scopes, key=lambda one: one.release)
+        }
         unrepaired = retention.before_failed_releases(self._now, state, manifests)
         for manifest in manifests:
             scope = manifest.scope
-            if scope is None or scope.reason == "request" or manifest.time < self._now - retention.WEEK:
+            if scope is None or scope.reason == "request" or manifest.time < self._now - retention.LIFETIME:
                 continue
             rank, why = Rank.REPLACED, f"before it was {scope.reason}"
             if scope.reason == "release":
-                is_latest = latest.get(scope.stack) == scope.release or manifest.id in unrepaired
+                is_latest = latest[scope.stack or scope.volumes] == scope.release or manifest.id in unrepaired
                 rank = Rank.LATEST_RELEASE if is_latest else Rank.EARLIER_RELEASE
                 why = (
                     f"before release {scope.release} of {scope.stack}"
-                    if scope.release
+                    if scope.release and scope.stack
                     else "before an update"
                 )
             names = {stored_name(name) for name, _ in scope.volumes}

@@ -19,11 +19,10 @@ from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import Outcome
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.problem_types import DAY, HOUR
+from swarmpy.plan.releases.data import LIFETIME
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
 
-LIFETIME = 7 * DAY
-"""How long a copy that cannot be stored is held. The stored snapshot would last as long."""
 MIN_DELAY, MAX_DELAY = 10 * SECOND, HOUR
 """The bounds of the wait for the next attempt, which is half of the copy's age."""
 

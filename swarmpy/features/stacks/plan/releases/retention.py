@@ -5,7 +5,6 @@ from itertools import pairwise
 from swarmpy.features.stacks.plan.releases import rollback, variables
 from swarmpy.model.objects import Release
 from swarmpy.plan.lookup.stacks import is_followed
-from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.releases import data, history
 from swarmpy.state.cluster_state import ClusterState
 
@@ -46,7 +45,7 @@ def _needed(state: ClusterState, releases: list[Release]) -> set[str]:
         targets.append(rollback.default_target(state, automatic))
     if first := data.unrepaired_failure(state, latest.stack):
         targets += [first, history.predecessor(state, first)]
-    if (last := history.last_return(state, latest.stack)) and state.at < last.created_at + 7 * DAY:
+    if (last := history.last_return(state, latest.stack)) and state.at < last.created_at + data.LIFETIME:
         targets.append(last)  # it names the snapshot of what it has replaced
     kept = [latest, *filter(None, targets)]
     with_values = [one for item in kept for _, one in variables.first_changes(state, item).values()]
