@@ -4,7 +4,7 @@
 """
 
 import asyncio
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, Protocol
 
@@ -17,13 +17,13 @@ from swarmpy.model.objects import BindSource, Node, Snapshot, SnapshotScope, Vol
 from swarmpy.model.snapshots import is_path
 from swarmpy.model.storage import bound_path
 from swarmpy.model.streams import snapshots as ss
-from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.levels import gate_is_open, require_gate
 from swarmpy.plan.releases import history, local_copies
 from swarmpy.plan.volumes import copies, saved
 from swarmpy.plan.volumes.mounts import record_of
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.calls import OpenStream, open_call
+from swarmpy.streams.calls import OpenStream, call_node, open_call
 from swarmpy.streams.fan_out import ask_each
 from swarmpy.streams.volume_copy import find_volumes
 
@@ -122,6 +122,27 @@ async def keep_volumes(
     return await keep(control, SnapshotScope(reason=reason, volumes=keys)) if keys else Kept()
 
 
+async def keep_on_nodes(
+    state: ClusterState, open_stream: OpenStream, keys: Sequence[Key], number: int, cause: str
+) -> list[Key]:
+    """Have the nodes copy the held volumes, which `cause` keeps from being stored, and return those copied.
+
+    `local_copies.holds` must have the copies' `number`. Raises FailedPrecondition.
+    """
+    copied: list[Key] = []
+    try:
+        require_gate(state, "copies of replaced data")
+        for node in state.nodes:
+            if names := tuple(name for name, node_id in keys if node_id == node.id):
+                params = ss.KeepParams(volumes=names, number=number)
+                reply = await call_node(open_stream, node, ss.KEEP, params)
+                copied += ((name, node.id) for name in reply.end)
+    except ClusterError as error:
+        advice = "Use --no-snapshot to replace that data for good"
+        raise FailedPrecondition(f"{cause}; {error.message}. {advice}") from None
+    return sorted(copied)
+
+
 async def before_release(control: Control, need: Need) -> Kept:
     """Wait until the release may begin. Raises FailedPrecondition if it may not."""
     state = await control.read_state()
@@ -164,7 +185,7 @@ def ways_back_since(before: ClusterState, state: ClusterState, names: Container[
     """
     latest: dict[Key, str] = {}
     for run in saved.history(state, scoped=True):
-        if run.is_of_replaced_data and run.restic_id and run.id not in before.snapshots:
+        if run.is_of_replaced_data and (run.restic_id or run.local_keys) and run.id not in before.snapshots:
             latest |= {key: run.id for key in run.keys if key[0] in names}
     for key, snapshot_id in latest.items():
         record = record_of(before, *key)

@@ -25,7 +25,7 @@ from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.model.commands import StartRelease
 from swarmpy.model.errors import FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.ids import SHORT_ID_LENGTH
-from swarmpy.model.objects import Node, Release, Snapshot, VolumeRestore
+from swarmpy.model.objects import Node, Release, Service, Snapshot, VolumeRestore
 from swarmpy.model.snapshots import ResticSnapshot, is_path
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.bind_sources import INSPECT, Request
@@ -150,6 +150,8 @@ class DataRollbackApi:
             await audit(request, service=service.name)
             when = short_time(max(one.taken_at for one in chosen.restores))
             await output.emit({"message": f"Chose snapshot {chosen.snapshot[:SHORT_ID_LENGTH]} of {when}"})
+            for name, reason in chosen.left.items():
+                await output.emit({"warning": f"{name} stays as it is: {reason}"})
             await output.emit({"message": f"Stopping service {service.name} to put its data back"})
             for line in await self._outcome(key):
                 await output.emit({"message": line})
@@ -163,12 +165,12 @@ class DataRollbackApi:
         checkpoint = checkpoints.of_service(state, service.name)
         state = await self._after_uploads(stack, checkpoint.snapshot_id if checkpoint else "")
         service = find_service(state, service_id)
-        async with self._listing_doubts(state, stack):
-            if (found := services.from_checkpoint(state, service)) is None:
-                now = max(state.at, self._context.clock.now())
-                moment = await self._before(state, lookup.last_image(now, state, service))
-                found = services.from_snapshot(state, service, moment)
-                self._check_access(state, stack, moment, found[0].restores)
+        if (found := services.from_checkpoint(state, service)) is None:
+            async with self._listing_doubts(state, stack):
+                found = await self._from_snapshot(state, service)
+        elif found[0].left:
+            with suppress(FailedPrecondition):
+                found = await self._from_snapshot(state, service)
         chosen, spec = found
         update = services.update_to(state, service, spec)
         admit_step(self._context.rules(), state.at, state, update, restricted_user())
@@ -177,6 +179,14 @@ class DataRollbackApi:
         release = services.release_for(service, key, update, restores)
         result = await self._context.submit(StartRelease(request_id=request_id, release=release))
         return result.id, chosen
+
+    async def _from_snapshot(self, state: ClusterState, service: Service) -> tuple[Choice, str]:
+        """Return the service's data and spec from before the release of its image. Raises ClusterError."""
+        now = max(state.at, self._context.clock.now())
+        moment = await self._before(state, lookup.last_image(now, state, service))
+        chosen, spec = services.from_snapshot(state, service, moment)
+        self._check_access(state, history.stack_of(service), moment, chosen.restores)
+        return chosen, spec
 
     async def _outcome(self, key: str) -> list[str]:
         """Wait until a service's data is back, and return how to undo that. Raises ClusterError."""

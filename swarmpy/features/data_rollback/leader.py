@@ -16,20 +16,18 @@ from swarmpy.features.snapshots.leader.restore_source import staged
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceData, ForgetVolume
-from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
+from swarmpy.model.errors import ClusterError, NotFound, Unavailable
 from swarmpy.model.ids import derive_id
 from swarmpy.model.objects import Release, ReleaseData, VolumeRestore
 from swarmpy.model.specs import SECOND
-from swarmpy.model.streams.snapshots import KEEP, KeepParams
 from swarmpy.model.streams.volumes import REMOVE, ImportParams, RemoveParams
-from swarmpy.plan.levels import require_gate
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle import halts
 from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.streams import kept_data
-from swarmpy.streams.calls import call_node, open_call
+from swarmpy.streams.calls import open_call
 from swarmpy.streams.replacement import Part, Replacement
 from swarmpy.streams.task_group import TaskGroup
 from swarmpy.streams.volume_copy import expect
@@ -182,23 +180,13 @@ class _Rollback(Replacement):
     async def _keep_on_nodes(self, parts: Sequence[Part], cause: str) -> tuple[VolumeRestore, ...]:
         """Have the nodes set copies aside of the data that was not stored, and return their restores."""
         number = self._leader.state.releases[self._release.id].created_at
-        copied = set[Key]()
-        try:
-            require_gate(self._leader.state, "copies of replaced data")
-            for node in {part.node.id: part.node for part in parts}.values():
-                names = tuple(part.name for part in parts if part.node.id == node.id)
-                reply = await call_node(
-                    self._open_stream, node, KEEP, KeepParams(volumes=names, number=number)
-                )
-                copied.update((name, node.id) for name in reply.end)
-        except ClusterError as error:
-            advice = "Use --no-snapshot to replace that data for good"
-            raise FailedPrecondition(f"{cause}; {error.message}. {advice}") from None
+        keys = [part.key for part in parts]
+        copied = await kept_data.keep_on_nodes(self._leader.state, self._open_stream, keys, number, cause)
         key = derive_id(self._release.id, "replaced")
         now = self._leader.clock.now()
         return tuple(
             VolumeRestore(id=key, snapshot="", taken_at=now, name=name, target=node_id, copy=number)
-            for name, node_id in sorted(copied)
+            for name, node_id in copied
         )
 
     async def _store_written(self) -> None:

@@ -55,6 +55,9 @@ def _of_checkpoint(checkpoint: Checkpoint) -> Iterator[Hold]:
 
 def _of_restores(state: ClusterState) -> Iterator[Hold]:
     restores = [((one.name, one.node_id), one.restore) for one in state.restoring_volumes()]
+    for key, restore in restores:
+        if restore is not None and restore.overwrite and restore.phase != "failed":
+            yield Hold(key, restore.since, is_in_use=True)  # of the data that it replaces
     for release in state.releases:
         if release.data and release.awaits_data:
             restores += [((one.name, one.target), one) for one in release.data.volumes]

@@ -11,6 +11,7 @@ from swarmpy.api.render import timestamp
 from swarmpy.features.data_rollback.api import DataRollbackApi
 from swarmpy.features.snapshots.plan.problems import lost_copies
 from swarmpy.features.snapshots.port.restic import ResticError
+from swarmpy.features.stacks.plan.releases import coverage
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.problem_types import DAY
@@ -243,4 +244,73 @@ def test_a_checkpoint_is_not_listed_as_a_snapshot_of_its_stack():
         assert (item["scope"]["stack"], item["release"], item["returnable"]) == ("", 1, False)
 
     newer = SHOP["services"]["web"] | {"image": "app:2"}
+    run(script)
+
+
+def quiet(cluster):
+    for machine in cluster.sim.machines.values():
+        machine.dockerd.on_start = lambda _: None
+
+
+def test_a_volumes_restore_keeps_what_it_replaces_with_snapshots_turned_off():
+    async def script(cluster):
+        await cluster.cli("snapshot configure --disable")
+        route = "--route shop.test,port=80,tls=off"
+        await cluster.cli(f"service create -q --name web --mount src=shop_data,dst=/data {route} app:1")
+        await migrate(cluster, partial(cluster.cli, "service update -q --image app:2 web"))
+        output = await cluster.cli("service restore web")
+        cluster.write(b"rows")
+        for expected in (b"new", b"rows"):
+            output = await cluster.cli(re.search("earlier data back: (.*)", output)[1])
+            assert cluster.content("shop") == {"data": expected}
+
+    run(script)
+
+
+def test_a_restore_after_a_service_rollback_does_not_bring_the_new_image_back():
+    def file(image):
+        return forge(image, "shared:/shared", side={"image": "side:1", "volumes": ["shared:/shared"]})
+
+    async def script(cluster):
+        await cluster.deploy("shop", file("app:1"))
+        await migrate(cluster, partial(cluster.deploy, "shop", file("app:2")))
+        await cluster.cli("service rollback -q shop_web")
+        await cluster.cli("service restore shop_web")
+        assert cluster.content("shop") == {"data": b"old", "shared": b"old"}
+        assert [one.image for _, one in cluster.containers("shop", "web")] == ["app:1"]
+
+    run(script)
+
+
+def test_the_undo_of_a_restore_runs_no_old_code_on_data_that_was_migrated_since():
+    def file(web, side):
+        return forge(web, side={"image": side, "volumes": ["shared:/shared"]})
+
+    async def script(cluster):
+        await cluster.deploy("shop", file("app:1", "side:1"))
+        await migrate(cluster, partial(cluster.deploy, "shop", file("app:2", "side:1")))
+        quiet(cluster)
+        undo = re.search("the present: (.*)", await cluster.cli("service restore shop_web"))[1]
+        await cluster.cli(f"{undo} --plan")
+        await cluster.deploy("shop", file("app:1", "side:3"))
+        for command in (undo, "stack rollback --data --to 2 shop"):
+            assert "the snapshot lacks volume shop_shared" in await cluster.cli(command, code=1)
+        assert [one.image for _, one in cluster.containers("shop", "side")] == ["side:3"]
+
+    run(script)
+
+
+def test_an_earlier_releases_checkpoint_of_some_of_the_data_returns_if_no_snapshot_has_all(monkeypatch):
+    def file(image):
+        return forge(image, "shared:/shared", side={"image": "side:1", "volumes": ["shared:/shared"]})
+
+    async def script(cluster):
+        await cluster.cli("snapshot configure --disable")
+        await cluster.deploy("shop", file("app:1"))
+        with monkeypatch.context() as earlier:  # 0.9.0 took one whatever else the service wrote to
+            earlier.setattr(coverage, "of_service", lambda *_: {})
+            await migrate(cluster, partial(cluster.deploy, "shop", file("app:2")))
+        assert "shop_shared stays as it is" in await cluster.cli("service restore shop_web")
+        assert cluster.content("shop") == {"data": b"old", "shared": b"new"}
+
     run(script)

@@ -18,7 +18,7 @@ from swarmpy.features.snapshots.plan.selection import ROLLING_BACK
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.stacks.plan.deploy import Stack, services
 from swarmpy.features.stacks.plan.deploy.draft import Draft
-from swarmpy.features.stacks.plan.releases import undo
+from swarmpy.features.stacks.plan.releases import recording, undo
 from swarmpy.features.stacks.plan.releases.problems import release_problems
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
@@ -540,6 +540,9 @@ def test_a_series_that_began_over_a_day_ago_offers_both_choices(shop):
         assert re.findall("'(swarmpy .*?)'", fix) == [undo_of(state, 3), undo_of(state, 4)]
         lines = list(undo.before_release(state.with_changes([], at=now), "shop", "next"))
         assert [line.split()[-2] for line in lines] == ["next", first.snapshot[:12]]
+        later = state.with_changes([], at=first.created_at + 7 * DAY)  # the first snapshot has expired
+        lines = list(undo.before_release(later, "shop", "next"))
+        assert [line.split()[-2] for line in lines] == ["next", last.snapshot[:12]]
         assert [(await shop.roll_back(to=to, dry_run=True))["data"]["snapshot"] for to in (2, 3)] == [
             first.snapshot,
             last.snapshot,
@@ -669,4 +672,25 @@ def test_a_release_without_a_snapshot_on_record_still_goes_back_by_its_number(sh
             assert (await shop.ended()).snapshot is None
             shop.assert_version(tag)
 
+    shop.after_two_releases(scenario)
+
+
+def test_the_first_recorded_change_of_a_stack_without_history_goes_back_by_its_id(shop, monkeypatch):
+    async def scenario():
+        shop.is_watching = False
+        await shop.roll_back(snapshot=(await shop.latest()).snapshot)
+        assert (await shop.ended()).restores == 1
+        shop.assert_version(b"1")
+
+    async def deploy(version):
+        if version == 2:
+            await Shop.deploy(shop, version)
+            return
+        with monkeypatch.context() as earlier:
+            earlier.setattr(recording, "changed_services", lambda *_: {})
+            for name in SERVICES:
+                await shop.submit(name, 1, "web:1")
+        await asyncio.sleep(30)
+
+    shop.deploy = deploy
     shop.after_two_releases(scenario)

@@ -98,8 +98,7 @@ def choose_volumes(
         raise InvalidArgument(_with_advice(moment, text))
     present = coverage.of_stack(state, stack, entries.keys())
     present |= {key: dataclasses.replace(present[key], has_project=True) for key in checkouts}
-    scope = moment.manifest.scope
-    is_undo = scope is not None and scope.reason == "replaced" and bool(scope.release)
+    is_undo = _undoes_a_return(state, stack, moment)
     reason = coverage.obstacle(state, present, entries.keys(), moment.taken_at, is_undo=is_undo)
     if reason and not named:
         text = (
@@ -126,6 +125,24 @@ def choose_volumes(
         raise InDoubtError(f"no snapshot of about {when} has all the volumes")
     choice.restores = restores_of(state, chosen)
     return choice
+
+
+def _undoes_a_return(state: ClusterState, stack: str, moment: Moment) -> bool:
+    """Return whether the snapshot has what a return replaced, and that return's code fits the other data.
+
+    One that names no stack has only some of the data. A later release may have changed the rest.
+    """
+    scope = moment.manifest.scope
+    if scope is None or scope.reason != "replaced" or not scope.release:
+        return False
+    if scope.stack:
+        return True
+    names = {name for name, _ in moment.entries}
+    for release in (one for one in history.releases_of(state, stack) if one.number > scope.release):
+        replaced = release.data.volumes if release.data and release.has_replaced_data else ()
+        if data.has_run(state, release) or any(one.name not in names for one in replaced):
+            return False
+    return True
 
 
 def restores_of(state: ClusterState, entries: Entries) -> list[VolumeRestore]:

@@ -37,14 +37,22 @@ def last_change(now: int, state: ClusterState, stack: str) -> Release:
 
 
 def last_image(now: int, state: ClusterState, service: Service) -> Release:
-    """Like `last_change`, for the last release that gave the service a new image."""
-    for release in reversed(history.releases_of(state, history.stack_of(service))):
+    """Like `last_change`, for the last release that gave the service a new image.
+
+    One that only brings the image before that back, as `service rollback` does, finds the data migrated.
+    """
+    found, image = None, ""
+    doubt = f"service {service.name} has no checkpoint, and no release has changed its image"
+    for release in history.releases_of(state, history.stack_of(service)):
         if release.has_replaced_data:
-            raise InDoubtError(f"release {release.number} has returned to a snapshot already")
-        own = ((old, new) for old, new in data.changes(state, release) if new.name == service.name)
-        if any(old and old.image != new.image for old, new in own) and data.has_run(state, release):
-            return _recent(now, state, release)
-    raise InDoubtError(f"service {service.name} has no checkpoint, and no release has changed its image")
+            found, image = None, ""
+            doubt = f"release {release.number} has returned to a snapshot already"
+        for old, new in data.changes(state, release) if data.has_run(state, release) else ():
+            if old and new.name == service.name and new.image not in (old.image, image):
+                found, image = release, old.image
+    if found is None:
+        raise InDoubtError(doubt)
+    return _recent(now, state, found)
 
 
 def _recent(now: int, state: ClusterState, last: Release) -> Release:

@@ -19,7 +19,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def from_checkpoint(state: ClusterState, service: Service) -> tuple[Choice, str] | None:
-    """Return the data and the spec of the service's checkpoint, if that has all its data.
+    """Return the data and the spec of the service's checkpoint. One that 0.9.0 took may leave some data.
 
     Raises FailedPrecondition if the checkpoint is being taken or put back, or already was.
     """
@@ -31,10 +31,11 @@ def from_checkpoint(state: ClusterState, service: Service) -> tuple[Choice, str]
         raise FailedPrecondition(f"service {service.name} has no checkpoint to return to: {outcome}")
     present = coverage.of_service(state, service)
     entries = {key: _entry(state, checkpoint, key[0]) for key in present if key[0] in checkpoint.volumes}
-    if not entries or coverage.obstacle(state, present, entries.keys(), checkpoint.created_at):
+    if not entries or coverage.obstacle(state, present, entries.keys(), checkpoint.created_at, is_undo=True):
         return None
-    restores = choice.restores_of(state, entries)
-    return Choice(restores, snapshot=checkpoint.snapshot_id), checkpoint.spec
+    older = (key for key, one in present.items() if one.since < checkpoint.created_at)
+    left = {key[0]: "it is not in the checkpoint" for key in older if key not in entries}
+    return Choice(choice.restores_of(state, entries), left, checkpoint.snapshot_id), checkpoint.spec
 
 
 def _entry(state: ClusterState, checkpoint: Checkpoint, name: str) -> SavedVolume:

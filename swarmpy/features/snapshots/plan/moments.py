@@ -169,6 +169,8 @@ def release_at(state: ClusterState, stack: str, time: int, scope: SnapshotScope 
     """Return the release that ran when a snapshot with this scope was taken, if the history still has it."""
     releases = history.releases_of(state, stack)
     earlier = [one for one in releases if one.created_at <= time]
+    if not earlier:  # a stack without history is recorded only after the snapshot for its next release
+        earlier = [one for one in releases if one.source == "existing" and one.created_at <= time + MAX_LEAD]
     if scope and scope.release and scope.stack in ("", stack):
         earlier = [one for one in earlier if one.number < scope.release]  # which had changed nothing yet
     if not earlier:
