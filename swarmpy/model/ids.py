@@ -51,6 +51,11 @@ def is_engine_hostname(text: str) -> bool:
     return len(text) == SHORT_ID_LENGTH and set(text) <= set("0123456789abcdef")
 
 
+def derive_hostname(service: str, slot_key: int | str) -> str:
+    """Return the hostname of a slot whose data has none. It has the form of the Engine's."""
+    return hashlib.sha256(f"{service}.{slot_key}".encode()).hexdigest()[:SHORT_ID_LENGTH]
+
+
 def volume_id(name: str, node_id: str) -> str:
     """Return the ID of the object for the volume `name` on a node."""
     return derive_id("volume", name, node_id)

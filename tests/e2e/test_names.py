@@ -178,3 +178,45 @@ def test_nodejs_on_its_hostname_serves_its_route_or_is_told_what_to_set(pair: Cl
         "the tasks that listen on an IPv6 address fail",
     )
     pair.swarmpy("service", "rm", "routed", "published", "checked", "advised")
+
+
+def test_an_imported_hostname_answers_only_its_own_stack(pair: Cluster, tmp_path) -> None:
+    """copy gets the data of mail, and with it the hostname. shop asks beside copy, and from the other node."""
+    pair.swarmpy("network", "create", "-d", "overlay", "bus")
+    archive = str(tmp_path / "data.tar")
+
+    def deploy_queue(stack: str) -> str:
+        queue = service("m1", volumes=["data:/data"], networks=["bus"], restart="always")
+        services = {"mq": queue, "web": service("m1", networks=["bus"])}
+        text = json.dumps(
+            {"services": services, "networks": {"bus": {"external": True}}, "volumes": {"data": {}}}
+        )
+        pair.swarmpy("stack", "deploy", "-c", "-", stack, stdin=text, seconds=120)
+        return inside(pair, f"{stack}_mq", "m1", "echo x >/data/row; hostname").strip()
+
+    def check_copy() -> None:
+        for node in NODES:
+            assert not any(resolve(pair, node, [name, f"{name}.bus"]).values())
+        own = address(inspect(pair, "copy_mq", "m1"), "bus")
+        wait_until(
+            lambda: own in inside(pair, "copy_web", "m1", f"nslookup {name}"), 30, "its stack finds it"
+        )
+
+    deploy(pair, "shop", {"web": service(networks=["bus"])}, bus={"external": True})
+    name = deploy_queue("mail")
+    assert resolve(pair, "w1", [name]) == {name: [address(inspect(pair, "mail_mq", "m1"), "bus")]}
+    pair.swarmpy("stack", "rm", "mail", seconds=90)
+    pair.swarmpy("volume", "export", "mail_data", archive)
+    pair.swarmpy("volume", "import", "--node", "m1", "copy_data", archive)
+    assert deploy_queue("copy") == name
+    check_copy()
+
+    [container] = pair.container_ids("copy_mq", "m1")
+    [before] = pair.tasks("copy_mq")
+    pair.engine("kill", container, node="m1")
+    wait_until(
+        lambda: [task["ID"] != before["ID"] for task in pair.tasks("copy_mq")] == [True], 60, "it runs again"
+    )
+    assert pair.container_ids("copy_mq", "m1") == [container]
+    check_copy()
+    pair.swarmpy("stack", "rm", "shop", "copy", seconds=90)

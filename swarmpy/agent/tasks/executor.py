@@ -16,7 +16,7 @@ from swarmpy.agent.tasks.hostnames import StoredHostnames
 from swarmpy.agent.tasks.image_supply import ImageSupply
 from swarmpy.model.streams.volumes import LocalVolume, MarkParams
 from swarmpy.plan.agent.tasks import publishing
-from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, ContainerError
+from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, ContainerError, on_private_networks
 from swarmpy.plan.agent.tasks.model import Create, Pull, Remove, Start, Stop, TakeOver
 from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources, with_mounts
 from swarmpy.plan.devices import device_paths
@@ -242,12 +242,15 @@ class TaskExecutor:
             config = await hook.amend_container(action, config)
         if action.mounts is not None:
             config = with_mounts(config, action.mounts, await self._prepare_mounts(action.key, action.mounts))
-        for connection in action.connections:
-            await self._networks.ensure(connection)
         if self._volumes is not None:
             await _prepare_storage(self._volumes, action)
+        connections = action.connections
         if action.hostname and self.hostnames:
             config = {**config, "Hostname": await self.hostnames.find(action.hostname)}
+            if config["Hostname"] != action.hostname.derived:
+                config, connections = on_private_networks(action.key, config, connections)
+        for connection in connections:
+            await self._networks.ensure(connection)
         stall_timer = asyncio.get_running_loop().call_later(
             MAX_HOLD_TIME, self.stalled_creates.add, action.key
         )
@@ -261,7 +264,7 @@ class TaskExecutor:
             stall_timer.cancel()
             self.stalled_creates.discard(action.key)
         try:
-            for connection in action.connections[1:]:
+            for connection in connections[1:]:
                 await self._engine.connect(
                     container_id, connection.network, connection.options, connection.aliases
                 )

@@ -64,6 +64,8 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     """Whether it is `serving` although its node is down, because its service has no other task."""
     internal: bool = False
     """Whether it is an isolated task, for which all of its networks count as internal."""
+    has_private_hostname: bool = False
+    """Whether only its own stack resolves `hostname`, which came with its data and may be another's too."""
 
 
 class CanaryShare(msgspec.Struct, frozen=True, gc=False):

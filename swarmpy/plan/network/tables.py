@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable
 from operator import attrgetter
 
 from swarmpy.gotemplate.errors import TemplateError
+from swarmpy.model.ids import derive_hostname
 from swarmpy.model.labels import ISOLATED_LABEL, NAMESPACE_LABEL
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.network import addressing
@@ -102,10 +103,12 @@ def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
     """
     if old.cluster and new.cluster and old.cluster.wireguard != new.cluster.wireguard:
         return {network.id for network in new.networks}
+    if gate_is_open(old) != gate_is_open(new):
+        return {network.id for network in new.networks}
     network_ids: set[str] = set()
     ingress_affected = old.nodes is not new.nodes  # every node is on the ingress network
     ingress_affected |= bool(old.cluster and new.cluster and old.cluster.spec != new.cluster.spec)
-    ingress_affected |= old.choices is not new.choices or gate_is_open(old) != gate_is_open(new)
+    ingress_affected |= old.choices is not new.choices
     ingress_affected |= old.clones is not new.clones or old.grants is not new.grants
     for key in changed_ids(old.services, new.services):
         before = old.services.get(key)
@@ -254,9 +257,17 @@ def task_endpoints(
                 canary=task.id in canaries,
                 node_down=task.id in serving and task.is_resumable,
                 internal=ISOLATED_LABEL in task.view.container.labels,
+                has_private_hostname=_has_private_hostname(state, task, hostname),
             )
         )
     return tuple(endpoints)
+
+
+def _has_private_hostname(state: ClusterState, task: Task, hostname: str) -> bool:
+    """Return whether the name came with the task's data, so that admission has not seen it."""
+    if not hostname or hostname != task.status.hostname:
+        return False
+    return hostname != derive_hostname(task.service_name, task.slot_key) and gate_is_open(state)
 
 
 def _avoided_tasks(nodes: list[Node], tasks: list[Task]) -> tuple[str, ...]:

@@ -4,10 +4,9 @@ Some programs name their data after the host, as RabbitMQ does, and would start 
 node's part is in plan/agent/tasks/hostnames.py.
 """
 
-import hashlib
 from operator import attrgetter
 
-from swarmpy.model.ids import SHORT_ID_LENGTH
+from swarmpy.model.ids import derive_hostname
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import KeptHostname
 from swarmpy.model.objects import Service, Task
@@ -27,7 +26,8 @@ def kept_hostname(state: ClusterState, service: Service | None, task: Task) -> K
         return None
     local = sorted((item for item in own if item.kind != "remote"), key=attrgetter("is_path"))
     default = _last_hostname(state, task) if task.status.state < TaskState.STARTING else ""
-    return KeptHostname(tuple(item.source for item in local), default or _derived_hostname(task))
+    default = default or derive_hostname(task.service_name, task.slot_key)
+    return KeptHostname(tuple(item.source for item in local), default)
 
 
 def _may_keep(task: Task) -> bool:
@@ -45,8 +45,3 @@ def _last_hostname(state: ClusterState, task: Task) -> str:
     ran = (item for item in slot if item.ran_for or item.status.state is TaskState.RUNNING)
     last = max(ran, key=attrgetter("created_at", "id"), default=None)
     return last.default_hostname if last else ""
-
-
-def _derived_hostname(task: Task) -> str:
-    """Return a name like the Engine's. It also outlasts the service where no mount can store it."""
-    return hashlib.sha256(f"{task.service_name}.{task.slot_key}".encode()).hexdigest()[:SHORT_ID_LENGTH]

@@ -239,3 +239,16 @@ def test_another_stack_cannot_take_over_a_hostname(network: str) -> None:
         "back": replace(BACK, name="shop_default", endpoints=tuple(members["back"]), services=services),
     }
     assert Resolver(tables, {}).answer(DnsQuery("front", "10.0.1.3", name, "A")).addresses == ("10.0.9.2",)
+
+
+@pytest.mark.parametrize("suffix", ["", ".front"])
+@pytest.mark.parametrize(("stack", "addresses"), [("blog", ("10.0.1.66",)), ("shop", ()), ("", ())])
+def test_only_its_own_stack_resolves_an_imported_hostname(stack: str, addresses: tuple, suffix: str) -> None:
+    """No other container has the name at the moment, as while its rightful owner restarts."""
+    name = "0123456789ab"
+    imported = endpoint("t3", 3, "10.0.1.66", "mq", hostname=name, has_private_hostname=True)
+    services = (ServiceEntry(id="mq", name="mq", stack="blog"), ServiceEntry(id="s", name="web", stack=stack))
+    table = replace(FRONT, endpoints=(endpoint("t1", 1, "10.0.1.3"), imported), services=services)
+    resolver = Resolver({"front": table}, {})
+    assert resolver.answer(DnsQuery("front", "10.0.1.3", name + suffix, "A")).addresses == addresses
+    assert resolver.answer(DnsQuery("front", "10.0.1.3", imported.name, "A")).addresses == ("10.0.1.66",)

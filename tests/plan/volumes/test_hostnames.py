@@ -13,6 +13,7 @@ from swarmpy.model.messages import KeptHostname
 from swarmpy.plan.agent.tasks import hostnames
 from swarmpy.plan.agent.tasks.hostnames import Record
 from swarmpy.plan.agent.tasks.model import StoreHostname
+from swarmpy.plan.network.tables import build_table
 from swarmpy.plan.volumes.hostnames import kept_hostname
 from tests.plan.agent.task_harness import assigned, container, decide, local
 from tests.plan.harness import spec
@@ -91,6 +92,22 @@ def test_node_cannot_claim_another_dns_name():
     cluster.deploy(queue(mount()))
     report_status(cluster, hostname="postgres")
     assert not cluster.slots()[0].status.hostname
+
+
+def test_only_a_name_that_someone_can_have_chosen_is_private():
+    def is_private():
+        [endpoint] = build_table(cluster.state, cluster.state.networks[network]).endpoints
+        return endpoint.has_private_hostname
+
+    cluster = SharingHarness()
+    network = cluster.create_network("back")
+    text = json.loads(queue(mount()))
+    text["TaskTemplate"]["Networks"] = [{"Target": "back"}]
+    cluster.deploy(json.dumps(text))
+    derived = kept(cluster).default
+    for hostname, expected in (("", False), (derived, False), (NEW, True)):
+        report_status(cluster, container_id=OLD + "c" * 52, hostname=hostname)
+        assert is_private() == expected
 
 
 def keeping(state, **fields):

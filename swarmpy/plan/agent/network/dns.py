@@ -8,7 +8,7 @@ As in Docker:
 - `NAME.NETWORK` resolves NAME in that network.
 
 A service of the client's own stack comes before any other with that name. So does its container before
-other containers, because admission does not see a hostname that comes with an imported volume.
+other containers. A hostname that came with a volume has not passed admission, so no other stack resolves it.
 
 The ingress network joins unrelated stacks, so it has no names. Unless it is isolated, it still has those
 without a dot, which cannot pass for a domain.
@@ -91,9 +91,11 @@ class _Zone:
                 found.setdefault(name.lower(), []).append(endpoint)
         return found
 
-    def find(self, name: str) -> list[str] | None:
-        """Return the addresses of a service or container, or None if the name is unknown."""
+    def find(self, name: str, stack: str) -> list[str] | None:
+        """Return the addresses of a service or container for a client of `stack`, or None."""
         found = self.find_service(name)
+        if found is None:
+            found = self.find_container(name, stack)
         return self.find_container(name) if found is None else found
 
     def find_service(self, name: str) -> list[str] | None:
@@ -124,6 +126,8 @@ class _Zone:
         containers = self._containers.get(name, [])
         if stack:
             containers = [one for one in containers if self.stacks.get(one.service_id) == stack]
+        else:
+            containers = [one for one in containers if not self._is_private(one, name)]
         if not containers or name.startswith("tasks."):
             return None
         # Prefer a slot's serving task: during an update, the other may have no container.
@@ -136,6 +140,11 @@ class _Zone:
             if container.serving or (container.service_id, container.slot) not in serving_slots
             for address in container.addresses
         ]
+
+    def _is_private(self, container: Endpoint, name: str) -> bool:
+        """Only admins create services outside a stack, so their names are for everyone."""
+        is_private = container.has_private_hostname and name == container.hostname
+        return is_private and bool(self.stacks.get(container.service_id))
 
     def slot_names(self, name: str) -> set[str]:
         """Return `SLOT.SERVICE` for each slot whose container Compose would call `name`."""
@@ -267,7 +276,7 @@ def _search(zones: list[_Zone], name: str, stack: str) -> list[str] | None:
     for zone in zones:
         suffix = "." + zone.table.name.lower()
         if name.endswith(suffix):
-            found = zone.find(name.removesuffix(suffix))
+            found = zone.find(name.removesuffix(suffix), stack)
             if found is not None:
                 return found
     return None

@@ -166,6 +166,22 @@ def _connections(
     return tuple(connections)
 
 
+def on_private_networks(
+    task_id: str, body: Mapping[str, Any], connections: tuple[Connection, ...]
+) -> tuple[dict[str, Any], tuple[Connection, ...]]:
+    """Change what `create_body` has returned for a hostname that came with the data, like one of a spec."""
+    renamed = []
+    for one in connections:
+        if one.engine_config is None and not private_networks.task_of(one.network):
+            name = private_networks.private_name(one.network, task_id, ingress=False)
+            renamed.append(replace(one, network=name))
+        else:
+            renamed.append(one)
+    changed = {**body, "HostConfig": dict(body["HostConfig"])}
+    _set_first_network(changed, tuple(renamed))
+    return changed, tuple(renamed)
+
+
 def _has_endpoint_sysctls(engine_version: str) -> bool:
     major = engine_version.partition(".")[0]
     return major.isdecimal() and int(major) >= 27

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.model.ids import is_engine_hostname
+from swarmpy.model.ids import derive_hostname, is_engine_hostname
 from swarmpy.model.images import repository_of
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import template_view
@@ -35,6 +35,8 @@ class Lookup:
 
     sources: tuple[str, ...]
     default: Record
+    derived: str
+    """The only one of the names that nobody can have chosen."""
 
 
 def record_of(task: AssignedTask, hostname: str) -> Record:
@@ -53,7 +55,9 @@ def lookup(task: AssignedTask, body: Mapping[str, Any]) -> Lookup | None:
     )
     if task.kept_hostname is None or is_borrowed:
         return None
-    return Lookup(task.kept_hostname.sources, record_of(task, task.kept_hostname.default))
+    default = record_of(task, task.kept_hostname.default)
+    derived = derive_hostname(task.service_name, task.slot or task.node_id)
+    return Lookup(task.kept_hostname.sources, default, derived)
 
 
 def choose(stored: Sequence[Record], default: Record) -> str:

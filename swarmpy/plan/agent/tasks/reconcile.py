@@ -37,7 +37,13 @@ from swarmpy.plan.agent.tasks import (
     namespaces,
     readiness,
 )
-from swarmpy.plan.agent.tasks.container import bridge_options, create_body, grace_period, template_context
+from swarmpy.plan.agent.tasks.container import (
+    bridge_options,
+    create_body,
+    grace_period,
+    on_private_networks,
+    template_context,
+)
 from swarmpy.plan.agent.tasks.model import (
     Action,
     Cancel,
@@ -477,7 +483,13 @@ def _plan_takeover(
         return ()
     lookup = hostnames.lookup(task, body)
     if lookup is not None:
-        lookup = hostnames.Lookup(lookup.sources, hostnames.record_of(task, offer.container.hostname))
+        hostname = offer.container.hostname
+        lookup = dataclasses.replace(lookup, default=hostnames.record_of(task, hostname))
+        is_shared = any(
+            one.network in offer.container.networks for one in connections if not one.engine_config
+        )
+        if hostname != lookup.derived and not offer.container.id.startswith(hostname) and not is_shared:
+            _, connections = on_private_networks(task.id, body, connections)
     folders = task.scratch_folders
     hooks = in_place.hooks_passed(offer.owner, local)
     first = offer.container.first_task_id
