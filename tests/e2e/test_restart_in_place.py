@@ -2,6 +2,7 @@
 
 import json
 import signal
+import time
 from functools import partial
 
 import pytest
@@ -173,3 +174,37 @@ def test_files_outlast_busy_ports_an_engine_restart_and_a_shutdown(pair: Cluster
     wait_until(lambda: not nodes.find_program(lab, w1, "engine"), 60, "the Engine has ended")
     cluster.start("w1", "engine")
     check(4)
+
+
+def test_hooks_run_once_although_the_daemon_is_killed_during_them(pair: Cluster) -> None:
+    def hook(name: str) -> list[dict[str, object]]:
+        script = f"echo {name} >>/hooks; until rm /go 2>/dev/null; do echo waits; sleep 0.2; done; echo end >>/hooks"
+        return [{"command": ["sh", "-c", script]}]
+
+    def inside(script: str) -> list[str]:
+        found = pair.container_ids("s_app", "w1")
+        return pair.engine("exec", *found, "sh", "-c", script, node="w1", check=False).stdout.split()
+
+    def interrupt(name: str) -> None:
+        wait_until(lambda: inside("cat /hooks")[-1:] == [name], 90, f"the {name} hook runs")
+        pair.kill("w1", "daemon")
+        pair.start("w1", "daemon")
+        time.sleep(8)  # a second run would have begun
+        inside("touch /go")
+
+    pair.destructive = True
+    app = {
+        "image": BUSYBOX,
+        "command": ["sleep", "9999"],
+        "stop_grace_period": "60s",
+        "post_start": hook("start"),
+        "pre_stop": hook("stop"),
+        "deploy": {"placement": {"constraints": ["node.hostname==w1"]}},
+    }
+    pair.swarmpy("stack", "deploy", "-d", "-c", "-", "s", stdin=json.dumps({"services": {"app": app}}))
+    interrupt("start")
+    wait_until(lambda: running(pair, "app")[0], 60, "the task runs")
+    pair.swarmpy("service", "scale", "-d", "s_app=0")
+    interrupt("stop")
+    wait_until(lambda: inside("cat /hooks")[-1:] == ["end"], 30, "the hook has ended")
+    assert inside("cat /hooks") == ["start", "end", "stop", "end"]
