@@ -153,6 +153,21 @@ SKIP_PROTECTION = ChoiceKind(
     for_deployers=True,
 )
 
+
+def _port(text: str) -> str:
+    if not re.fullmatch(r"(0|[1-9][0-9]{0,4})(/udp|/sctp)?", text):
+        raise ValueError("it must be a published port such as 5432 or 53/udp, or 0 for one without a number")
+    return text
+
+
+LOCAL_PORT = ChoiceKind(
+    name="local-port",
+    scope="service",
+    effect="port {} answers only on the nodes, at 127.0.0.1, unless it is granted",
+    parse=_port,
+    is_inherited=False,
+)
+
 KINDS = {
     kind.name: kind
     for kind in (
@@ -161,6 +176,7 @@ KINDS = {
         SCRATCH,
         PUBLIC_FILE,
         CLOSED_PORTS,
+        LOCAL_PORT,
         OTHER_WRITERS,
         NODE_OFF,
         FAILOVER,

@@ -76,6 +76,11 @@ def of_image(repository: str) -> str:
     return _BY_IMAGE.get(repository.rpartition("/")[2], "")
 
 
+def of_known_image(repository: str) -> str:
+    """Like `of_image`, but with a phrase for the other stores."""
+    return "a data store" if repository.rpartition("/")[2] in OTHER_STORES else of_image(repository)
+
+
 def default_directory(repository: str) -> tuple[str, str]:
     """Return the name of an image's database and where it keeps its data, or two empty strings."""
     name = of_image(repository)
@@ -94,8 +99,6 @@ def listening_on(port: int, repository: str) -> str:
 
     A port alone proves little: 9200 is also ownCloud's.
     """
-    if name := of_image(repository):
+    if name := of_known_image(repository):
         return name
-    if repository.rpartition("/")[2] in OTHER_STORES:
-        return "a data store"
     return f"what may be {_BY_PORT[port]} (its usual port is {port})" if port in _BY_PORT else ""

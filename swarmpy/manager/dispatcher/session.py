@@ -16,6 +16,7 @@ from swarmpy.model.objects import ADOPTED_LABEL, Service, Task
 from swarmpy.model.specs import endpoint_view, template_view
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.dependencies.holds import is_awaited
+from swarmpy.plan.lookup import local_ports
 from swarmpy.plan.lookup.predecessors import predecessors
 from swarmpy.plan.network.gaps import NO_DUTIES, ListenerDuties, listener_duties
 from swarmpy.plan.orchestrator import completion, image_checks
@@ -56,7 +57,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         slot=task.slot,
         node_id=task.node_id,
         template=task.template,
-        endpoint=task.endpoint,
+        endpoint=local_ports.endpoint_of(state, service, task),
         desired=_desired_state(state, task),
         auth=task.auth,
         service_labels=own.view.labels if own else {},

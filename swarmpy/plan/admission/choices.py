@@ -118,6 +118,13 @@ def notes(_now: int, state: ClusterState, service: Service) -> Iterator[str]:
         yield f"a setting applies ({one.summary}): '{one.removal}' ends it"
 
 
+def added(state: ClusterState, chosen: list[Choice]) -> list[Change]:
+    """Return the change that stores these choices of one service or stack, unless it has them."""
+    key = f"{chosen[0].kind.scope}/{chosen[0].name}"
+    stored = set(unpacked(state.choices.get(key)))
+    return [] if stored.issuperset(chosen) else [_stored(key, stored.union(chosen))]
+
+
 def of_stack(state: ClusterState, stack: str) -> list[Choices]:
     """Return the objects of a stack and of its services, also of those that do not exist now."""
 

@@ -28,6 +28,7 @@ from swarmpy.model.objects import ADOPTED_LABEL, Attachment, Network, Node, Serv
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.allocator.ports import has_routes
 from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.lookup import local_ports
 from swarmpy.plan.network import shared_addresses, target_ports
 from swarmpy.plan.network.gaps import interim_backends
 from swarmpy.plan.network.isolation import is_ingress_isolated
@@ -438,6 +439,10 @@ def _default_source(protocol: str) -> str:
     return "snat" if protocol == "sctp" else "preserve"
 
 
+def _bind_address(host_ip: str) -> str:
+    return pools.canonical(host_ip) or host_ip
+
+
 def _published_ports(state: ClusterState) -> tuple[PublishedPort, ...]:
     return tuple(
         PublishedPort(
@@ -446,7 +451,7 @@ def _published_ports(state: ClusterState) -> tuple[PublishedPort, ...]:
             published=port.published_port,
             target=port.target_port,
             source=port.source or _default_source(port.protocol),
-            host=pools.canonical(port.host_ip) or port.host_ip,
+            host=_bind_address(local_ports.host_ip(state, service, port)),
         )
         for service in state.services
         for port in service.ports

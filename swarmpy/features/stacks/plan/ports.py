@@ -5,15 +5,18 @@ from dataclasses import replace
 
 from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, Remarks, Stack
 from swarmpy.features.stacks.plan.obstacles import Obstacles
-from swarmpy.model.choices import CLOSED_PORTS
+from swarmpy.model import databases
+from swarmpy.model.choices import CLOSED_PORTS, LOCAL_PORT
 from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.images import repository_of
 from swarmpy.model.labels.routes import NOT_HTTP
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.access.fields import database_listener, private_listener
 from swarmpy.plan.access.ownership import Owner, specs_of
 from swarmpy.plan.levels import gate_is_open
-from swarmpy.plan.lookup.choices import is_chosen
+from swarmpy.plan.lookup.choices import Choice, is_chosen
 from swarmpy.plan.lookup.grants import port_grant
+from swarmpy.plan.lookup.local_ports import LOOPBACK, is_local
 from swarmpy.plan.lookup.routes import cluster_settings
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.releases.route_protection import bypassed_route
@@ -25,7 +28,8 @@ type PrivatePorts = Sequence[tuple[ServiceSpec, Port]]
 def is_approved(owner: Owner, service: str, port: Port) -> bool:
     """Return whether a port is granted to the stack, or open now."""
     deployed = (spec for one in owner.own_services for spec in specs_of(one))
-    open_now = (_identity(spec.name, one) for spec in deployed for one in spec.ports)
+    ports = ((spec, one) for spec in deployed for one in spec.ports)
+    open_now = (_identity(spec.name, one) for spec, one in ports if not is_local(owner.state, spec, one))
     return owner.has_grant(port_grant(port)) or _identity(service, port) in open_now
 
 
@@ -124,6 +128,31 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
         is_changed = view.ports and len(spec["EndpointSpec"]["Ports"]) < len(view.ports)
         services.append((compact_json(spec) if is_changed else text, auth))
     return replace(stack, services=tuple(services), remarks=remarks)
+
+
+def keep_local(state: ClusterState, stack: str, spec: ServiceSpec) -> tuple[list[Choice], list[str]]:
+    """Return the choices that restrict the new ports of a known database in Docker's file, and warnings.
+
+    Docker's CLI drops the address from `127.0.0.1:5432:5432`, and its users expect the spec that they sent.
+    """
+    database = databases.of_known_image(repository_of(spec.task_template.container.image))
+    if not (database and gate_is_open(state)):
+        return [], []
+    owner = Owner(state, stack)
+    chosen = []
+    warnings = []
+    for port in spec.ports:
+        if port.host_ip or is_approved(owner, spec.name, port):
+            continue
+        grant = port_grant(port)
+        chosen.append(Choice(LOCAL_PORT, spec.name, grant.value))
+        then = f" and 'swarmpy service update --force {spec.name}'" if grant.kind == "host-port" else ""
+        warnings.append(
+            f"port {port.published_port or port.target_port} answers only on the cluster's nodes, at "
+            f"{LOOPBACK}, as it would expose {database}. To open it to everyone, run "
+            f"'swarmpy grant add {stack} {grant}'{then}"
+        )
+    return chosen, warnings
 
 
 def _is_routed(view: ServiceSpec, port: Port) -> bool:

@@ -19,6 +19,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL, routes
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.objects import Service, StackSettings
 from swarmpy.model.specs import ServiceSpec, service_view
+from swarmpy.plan.admission import choices
 from swarmpy.plan.admission.http_routes import check_forward_auth
 from swarmpy.plan.declaration import Admitted
 from swarmpy.plan.lookup.stacks import is_followed
@@ -55,7 +56,7 @@ def admit(now: int, state: ClusterState, inner: Admit, command: c.AnyCommand) ->
         admitted = inner(replace(command, spec=text))
     else:
         settings, text, notes = _deploy(state, stack, command.spec)
-        admitted = inner(replace(command, spec=text))
+        admitted = _with_local_ports(now, state, service_view(text), inner(replace(command, spec=text)))
     made, result = admitted
     return [*made, *stored.put(state, settings)], replace(result, warnings=(*result.warnings, *notes))
 
@@ -114,6 +115,15 @@ def _deploy(state: ClusterState, name: str, text: str) -> tuple[StackSettings, s
         text = _with_known_ports(text, view, old.requested.view)
     remarks = stack.remarks[view.name]
     return stack.settings or settings, text, [*remarks.warnings, *remarks.notes]
+
+
+def _with_local_ports(now: int, state: ClusterState, spec: ServiceSpec, admitted: Admitted) -> Admitted:
+    chosen, warnings = ports.keep_local(state, spec.labels[NAMESPACE_LABEL], spec)
+    if not chosen:
+        return admitted
+    made, result = admitted
+    stored_now = choices.added(state.with_changes(made, at=now), chosen)
+    return [*made, *stored_now], replace(result, warnings=(*result.warnings, *warnings))
 
 
 def _with_known_ports(text: str, sent: ServiceSpec, running: ServiceSpec) -> str:
