@@ -820,6 +820,12 @@ class StartClone(Command, frozen=True, kw_only=True, tag="start-clone"):
     follows: int | None = None
 
 
+class CancelRelease(Command, frozen=True, kw_only=True, tag="cancel-release"):
+    """Keep the stack's latest release from applying the steps that it has left, as `stack rm` needs."""
+
+    stack: str
+
+
 class StartRelease(Command, frozen=True, kw_only=True, tag="start-release"):
     """Have the leader carry out the steps of `release`. The caller generates its ID, and the leader its
     number and author. It is refused if the stack's latest release no longer has the number `follows`.
@@ -1151,6 +1157,7 @@ AnyCommand = (
     | ReceiverCommand
     | AddressCommand
     | StartRelease
+    | CancelRelease
     | AdvanceRelease
     | AdvanceData
     | JudgeRelease

@@ -22,7 +22,7 @@ from swarmpy.features.stacks.api.handlers import error_response, steps_response
 from swarmpy.features.stacks.plan.deploy import StackError, Step
 from swarmpy.features.stacks.plan.releases import coverage, rollback, undo
 from swarmpy.features.stacks.plan.releases import steps as stored
-from swarmpy.model.commands import StartRelease
+from swarmpy.model.commands import CancelRelease, StartRelease
 from swarmpy.model.errors import FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.objects import Node, Release, Service, Snapshot, VolumeRestore
@@ -82,7 +82,27 @@ class DataRollbackApi:
         return [
             Route("POST", path, self.roll_back, DEPLOY, Target.STACK, audit="data rollback started"),
             Route("POST", "/swarmpy/v1/services/{id}/restore", self.restore, DEPLOY, audit=phrase),
+            Route(
+                "POST",
+                "/swarmpy/v1/stacks/{name}/cancel",
+                self.cancel,
+                DEPLOY,
+                Target.STACK,
+                audit="release cancelled",
+            ),
         ]
+
+    async def cancel(self, request: web.Request) -> web.Response:
+        """Cancel the steps that the stack's latest release has left, and return its number, or null."""
+        stack = request.match_info["name"]
+        release = history.latest(await self._context.control().read_state(), stack)
+        if release is None or not release.steps:
+            skip_default_line()
+            return render.json_response({"release": None})
+        with plain_errors():
+            result = await self._context.submit(CancelRelease(stack=stack))
+        await audit(request, stack=stack, release=release.number)
+        return render.json_response({"release": release.number if result.id else None})
 
     async def roll_back(self, request: web.Request) -> web.Response:
         """Start the release, unless ?plan=true, and return what it changes."""

@@ -129,11 +129,16 @@ def _own_image_name(state: ClusterState, user: User, command: Any) -> None:
     pushing_stack(state, user, command.name)
 
 
-def _own_release(state: ClusterState, user: User, command: c.StartRelease | c.StartClone) -> None:
+def _own_release(
+    state: ClusterState, user: User, command: c.StartRelease | c.StartClone | c.CancelRelease
+) -> None:
     """Check that the user may deploy the release's stack.
 
     Each step is a command of the same user, and is checked when it is applied.
     """
+    if isinstance(command, c.CancelRelease):
+        specs.check_stack(user, command.stack, f"stack {command.stack}")
+        return
     specs.check_stack(user, command.release.stack, f"stack {command.release.stack}")
     if command.release.data is not None:
         for restore in command.release.data.volumes:

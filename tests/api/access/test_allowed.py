@@ -118,6 +118,7 @@ ROUTES = {
     },
     ("deploy", Target.STACK): {
         "POST /swarmpy/v1/stacks/{name}/abort",
+        "POST /swarmpy/v1/stacks/{name}/cancel",
         "POST /swarmpy/v1/stacks/{name}/check",
         "POST /swarmpy/v1/stacks/{name}/clone",
         "POST /swarmpy/v1/stacks/{name}/data-rollback",
@@ -208,7 +209,7 @@ DEPLOYER_COMMANDS = {
         "cancel-move",
     },
     Permission.OWN_IMAGE_NAME: {"record-image", "record-platforms", "untag-image"},
-    Permission.OWN_STACK: {"start-clone", "start-release"},
+    Permission.OWN_STACK: {"cancel-release", "start-clone", "start-release"},
     Permission.OWN_FOLLOW: {
         "change-variables",
         "choose-override",

@@ -322,6 +322,29 @@ def test_a_volume_that_cannot_be_written_leaves_nothing_behind(monkeypatch, brok
     run(script)
 
 
+@pytest.mark.parametrize("written", [0, 1, 2])
+def test_stack_rm_cancels_a_clone_that_is_copying(monkeypatch, written):
+    slow_commits(monkeypatch)
+
+    async def script(cluster):
+        await cluster.create_deployer()
+        await cluster.cli(f"user update --stack-add staging {DEPLOYER}")
+        await cluster.deploy("shop")
+        cluster.write(b"one")
+        assert (await cluster.run_cli("root", f"swarmpy {CLONE} --detach")).code == 0
+        while len(cluster.content("staging")) < written:
+            await asyncio.sleep(0.05)
+        assert "Cancelling release 1 of staging" in await cluster.cli("stack rm staging", user=DEPLOYER)
+        assert_nothing_is_left(cluster)
+        await asyncio.sleep(30)
+        assert_nothing_is_left(cluster)
+        assert not [name for name in cluster.started if name.startswith("staging_")]
+        await cluster.cli(CLONE)
+        assert cluster.content("staging") == both(b"one")
+
+    run(script, workers=0)
+
+
 def test_a_new_leader_finishes_a_clone(monkeypatch):
     slow_commits(monkeypatch)
 

@@ -11,13 +11,13 @@ from msgspec.structs import replace
 
 from swarmpy.features.data_rollback.plan import creation
 from swarmpy.features.snapshots.plan import uploads
-from swarmpy.features.stacks.plan.releases import coverage, execution, steps
+from swarmpy.features.stacks.plan.releases import coverage, execution, recording, steps
 from swarmpy.features.stacks.plan.releases.ledger import MAX_REASON_LENGTH, Ledger
 from swarmpy.model.audit import Caller
-from swarmpy.model.commands import AdvanceData, Result
+from swarmpy.model.commands import AdvanceData, CancelRelease, Result
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.objects import Release, ReleaseData, SnapshotScope, VolumeRestore
-from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
+from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
 from swarmpy.plan.diagnostics.release_outcome import Verdict
 from swarmpy.plan.problem_types import Facts, Problem
 from swarmpy.plan.releases import history
@@ -26,6 +26,8 @@ from swarmpy.plan.volumes.mounts import is_moving, record_of
 from swarmpy.plan.volumes.restores import is_restoring
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
+
+CANCELLED = "the stack was removed meanwhile"
 
 
 def relocated(state: ClusterState, data: ReleaseData) -> ReleaseData:
@@ -66,6 +68,8 @@ def _advance(
     stored = state.releases.get(command.id)
     if stored is None or not stored.awaits_data:
         raise NotFound("the rollback has ended")
+    if stored.data and stored.data.phase == "undoing" and command.data.phase not in ("undoing", "failed"):
+        raise FailedPrecondition(stored.data.error)  # it was cancelled, which the leader's loop learns so
     ledger = Ledger(now, state)
     release = replace(stored, data=command.data)
     if command.data.phase == "failed" and command.data.creates:
@@ -88,6 +92,24 @@ def _advance(
             state, local[0].id, scope_of(state, release, local), local[0].copy, local[0].taken_at
         )
         ledger.apply([Put(run, "replaced data stays on its node")])
+    return ledger.changes, Result(id=release.id)
+
+
+def _cancel(now: int, state: ClusterState, command: CancelRelease) -> Admitted:
+    """End the release at once, unless it is a clone that must first remove what it has written."""
+    release = history.latest(state, command.stack)
+    if release is None or not release.steps:
+        return [], Result()
+    ledger = Ledger(now, state)
+    data = release.data
+    if data is None or not (data.creates and release.awaits_data):
+        recording.check_not_mixed(state, release.stack)
+        ledger.end(release, Verdict("failed", CANCELLED))
+    elif any(one.written for one in data.volumes):
+        ledger.put(replace(release, data=replace(data, phase="undoing", error=CANCELLED)))
+    else:
+        ledger.end(release, Verdict("failed", f"nothing was made: {CANCELLED}"))
+        ledger.apply(creation.discarded(ledger.state, release))
     return ledger.changes, Result(id=release.id)
 
 
@@ -147,4 +169,9 @@ def held_up(facts: Facts) -> Iterator[Problem]:
             )
 
 
-COMMANDS = (Declaration(AdvanceData, Compound(_advance), audit=ROUTINE),)
+COMMANDS = (
+    Declaration(AdvanceData, Compound(_advance), audit=ROUTINE),
+    Declaration(
+        CancelRelease, _cancel, Permission.OWN_STACK, gated="cancellations of releases", audit=ROUTINE
+    ),
+)

@@ -142,12 +142,13 @@ def remove(parsed: ParsedArgs) -> int:
     check_may_change(client, names)
     failures: list[str] = []
     for name in names:
+        is_cancelled = _cancel_release(client, name, wait=not parsed.get_bool("detach"))
         objects = {
             kind: list_stack_objects(client, name, f"/{kind}s") for kind in ("service", "secret", "config")
         }
         objects["network"] = list_stack_objects(client, name, "/networks", [("scope", "swarm")])
         earlier = read_settings(client, name)["settings"]
-        if not followed.forget(client, name) and not any(objects.values()):
+        if not followed.forget(client, name) and not (is_cancelled or any(objects.values())):
             warn(f"Nothing found in stack: {name}")
         for kind, items in objects.items():
             for object_name, key in sorted(
@@ -169,6 +170,34 @@ def remove(parsed: ParsedArgs) -> int:
     if failures:
         raise CommandError("\n".join(failures))
     return 0
+
+
+def _cancel_release(client: Client, name: str, *, wait: bool) -> bool:
+    """Cancel a release that has yet to create the stack's services, as a clone has while it copies.
+
+    Return whether there was one. The removal of a service cancels any other.
+    """
+    if list_stack_objects(client, name, "/services"):
+        return False
+    try:
+        number = client.call("POST", f"/swarmpy/v1/stacks/{name}/cancel")["release"]
+    except ApiError as error:
+        if error.status in (403, 404):  # a preview's deployer, or an older daemon
+            return False
+        raise
+    if number is None:
+        return False
+    echo(f"Cancelling release {number} of {name}")
+    if wait and _is_running(client, name, number):
+        echo("Waiting until its volumes are removed")
+        while _is_running(client, name, number):
+            time.sleep(POLL_INTERVAL)
+    return True
+
+
+def _is_running(client: Client, name: str, number: int) -> bool:
+    releases = outlast_outage(partial(client.get, f"/swarmpy/v1/stacks/{name}/releases"), warn)["releases"]
+    return any(item["number"] == number and item["state"] == "running" for item in releases)
 
 
 def _report_deleted_settings(client: Client, name: str, earlier: list[dict[str, Any]]) -> None:

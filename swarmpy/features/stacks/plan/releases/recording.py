@@ -37,7 +37,7 @@ def record(now: int, state: ClusterState, changes: list[Change], caller: Caller 
     ledger.apply(changes)
     for stack, release in opened.items():
         if not any(history.stack_of(item) == stack for item in ledger.state.services.rows.values()):
-            _check_not_mixed(state, stack)
+            check_not_mixed(state, stack)
             ledger.apply(_keep_last_number(ledger.state, stack))
             ledger.apply(history.drop(ledger.state, stack, history.releases_of(ledger.state, stack), set()))
             ledger.apply(stored.after_removal(ledger.state, stack))
@@ -139,7 +139,7 @@ def _store(ledger: Ledger, release: Release, names: set[str]) -> None:
 def cancel_steps(ledger: Ledger, service: Service) -> None:
     """Fail the release that is being applied to a removed service's stack, or it would undo `stack rm`."""
     if (last := history.latest(ledger.state, history.history_of(service))) is not None and last.steps:
-        _check_not_mixed(ledger.state, last.stack)
+        check_not_mixed(ledger.state, last.stack)
         ledger.end(
             last,
             release_outcome.Verdict("failed", f"service {service.name} was removed while it was applied"),
@@ -150,7 +150,7 @@ def cancel_steps(ledger: Ledger, service: Service) -> None:
         )
 
 
-def _check_not_mixed(state: ClusterState, stack: str) -> None:
+def check_not_mixed(state: ClusterState, stack: str) -> None:
     """Raise FailedPrecondition if the end of the stack's release would leave it with data of two times."""
     last = history.latest(state, stack)
     if last is None or last.data is None or not last.awaits_data:
