@@ -10,6 +10,7 @@ SECRET_BYTES = 20
 SERVER_NAME = "api.swarmpy.invalid"
 """The TLS server name that asks a manager to present the root itself, which a token's pin then verifies."""
 SESSION_PATH = "/session"
+RENEWAL_PATH = "/session/renewal"
 """Where the dashboard's web server opens, checks and ends sessions."""
 RETRY_HEADER = "X-Swarmpy-Not-Served"
 """Marks a refusal that came before the request's handler, so that another manager may be tried."""

@@ -2,6 +2,8 @@
 
 const TOKEN_KEY = "swarmpy.token";
 const SESSION_TIMEOUT = 10_000;
+const RENEWAL_INTERVAL = 60_000;
+const OTHER_TABS_TIMEOUT = 250;
 const DOWNLOAD_LIFETIME = 60_000;
 
 /** Whether the cluster serves the page, so that users sign in. `swarmpy dashboard` has no TLS. */
@@ -15,7 +17,24 @@ export function adoptToken() {
   history.replaceState(null, "", "#/");
 }
 
-const token = () => localStorage.getItem(TOKEN_KEY) ?? "none";
+// A session is in the tab's own storage, and so ends with the browser, unless the user stays signed in.
+const stored = () => sessionStorage.getItem(TOKEN_KEY) ?? localStorage.getItem(TOKEN_KEY);
+const token = () => stored() ?? "none";
+
+function forget(credential) {
+  for (const storage of [sessionStorage, localStorage]) {
+    if (storage.getItem(TOKEN_KEY) === credential) storage.removeItem(TOKEN_KEY);
+  }
+}
+
+// A new tab asks the open ones for their session, with an empty message.
+const otherTabs = new BroadcastChannel(TOKEN_KEY);
+otherTabs.onmessage = ({ data }) => {
+  const own = sessionStorage.getItem(TOKEN_KEY);
+  if (!data && own) otherTabs.postMessage(own);
+  if (data && !stored()) sessionStorage.setItem(TOKEN_KEY, data);
+};
+
 const failure = (message, status) => Object.assign(new Error(message), { status });
 
 async function send(path, body, { credential = token(), signal } = {}) {
@@ -58,26 +77,46 @@ export async function download(path, body, name, onProgress) {
 
 /** Return what the server says of the connection. A session that it refuses is forgotten. */
 export async function checkSession() {
-  const credential = localStorage.getItem(TOKEN_KEY);
+  if (isHosted && !stored()) {
+    otherTabs.postMessage("");
+    await sleep(OTHER_TABS_TIMEOUT);
+  }
+  const credential = stored();
   if (isHosted && !credential) throw failure("Sign in first.", 401);
   try {
     return await request("session", null, { signal: AbortSignal.timeout(SESSION_TIMEOUT) });
   } catch (error) {
-    if (isHosted && error.status === 401 && credential === token()) localStorage.removeItem(TOKEN_KEY);
+    if (isHosted && error.status === 401) forget(credential);
     throw error;
   }
 }
 
 /** Exchange a user's token for a session. The token is not kept. */
-export async function signIn(userToken) {
+export async function signIn(userToken, staysSignedIn) {
   const credential = /^[\w-]+$/.test(userToken) ? userToken : "none";
-  localStorage.setItem(TOKEN_KEY, (await request("sign-in", {}, { credential })).session);
+  const { session } = await request("sign-in", {}, { credential });
+  forget(stored());
+  (staysSignedIn ? localStorage : sessionStorage).setItem(TOKEN_KEY, session);
+}
+
+/** Keep the session from its idle timeout for as long as someone uses the page. Nothing else renews it. */
+export function renewAfterInput() {
+  let renewedAt = -Infinity;
+  function renew() {
+    if (!stored() || Math.abs(Date.now() - renewedAt) < RENEWAL_INTERVAL) return;
+    renewedAt = Date.now();
+    request("renew", {}).catch(() => {}); // the feed reports an outage, or the session's end
+  }
+  for (const type of ["keydown", "pointerdown", "wheel"]) {
+    addEventListener(type, renew, { capture: true, passive: true });
+  }
 }
 
 /** End the session on the managers, and only then forget it. */
 export async function signOut() {
+  const credential = stored();
   await request("sign-out", {}).catch((error) => error.status === 401 || Promise.reject(error));
-  localStorage.removeItem(TOKEN_KEY);
+  forget(credential);
 }
 
 /**

@@ -3,7 +3,7 @@
 // A view is a function of ({id, signal}) that returns a render function. It keeps its state in that closure, and
 // `signal` aborts when the user leaves it.
 
-import { adoptToken, isHosted } from "./api.js";
+import { adoptToken, isHosted, renewAfterInput } from "./api.js";
 import { empty, loading, tag } from "./components.js";
 import { overlays } from "./dialog.js";
 import { h, patch } from "./dom.js";
@@ -177,4 +177,5 @@ onRefresh(render);
 addEventListener("hashchange", navigate);
 navigate();
 listenForKeys(SECTIONS);
+if (isHosted) renewAfterInput();
 connect();

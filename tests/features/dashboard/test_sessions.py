@@ -94,8 +94,17 @@ async def test_use_keeps_a_session_for_twelve_hours_at_most(hosted):
     statuses = []
     for _ in range(15):
         hosted.rig.clock.time += 50 * MINUTE
-        statuses.append((await hosted.call("GET", "session", session))[0])
+        statuses.append((await hosted.call("POST", "renew", session, {}))[0])
     assert statuses == [200] * 14 + [401]
+
+
+async def test_a_page_that_only_polls_renews_nothing(hosted):
+    session = await hosted.sign_in(await hosted.user())
+    statuses = []
+    for path in ("session", "routes", "routes"):
+        hosted.rig.clock.time += 25 * MINUTE
+        statuses.append((await hosted.call("GET", path, session))[0])
+    assert statuses == [200, 200, 401]
 
 
 async def test_a_user_has_a_bounded_number_of_sessions(hosted):
@@ -123,7 +132,7 @@ async def test_a_sibling_host_can_neither_use_nor_open_a_session(hosted):
 
 async def test_without_a_session_there_are_only_the_pages(hosted):
     paths = [("GET", path) for path in (*QUERIES, "session", "feed", "services/{id}/logs")]
-    paths += [("POST", path) for path in (*ACTIONS, DOWNLOAD)]
+    paths += [("POST", path) for path in (*ACTIONS, DOWNLOAD, "renew")]
     for number, (method, path) in enumerate(paths):
         for credential in ("", "0" * 64):
             status, reply = await hosted.call(

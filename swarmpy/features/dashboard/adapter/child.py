@@ -18,7 +18,7 @@ from aiohttp import web
 
 from swarmpy import __version__
 from swarmpy.features.git.adapter.imports import finish_imports
-from swarmpy.model.user_tokens import SESSION_PATH, bearer_digest
+from swarmpy.model.user_tokens import RENEWAL_PATH, SESSION_PATH, bearer_digest
 from swarmpy.pki.rate_limit import Rate, RateLimiter, source_key
 from swarmpy.web import guards
 from swarmpy.web.application import Application, read_assets
@@ -84,6 +84,10 @@ class SessionAccess:
         """Exchange the request's token for a session."""
         return web.json_response(await self._as_visitor(request).post(SESSION_PATH, {}))
 
+    async def renew(self, request: web.Request) -> web.Response:
+        """Restart the idle timeout of the request's session."""
+        return web.json_response(await self._as_visitor(request).post(RENEWAL_PATH, {}))
+
     async def sign_out(self, request: web.Request) -> web.Response:
         """End the request's session."""
         return web.json_response(await self._as_visitor(request).delete(SESSION_PATH))
@@ -132,7 +136,7 @@ async def serve(listener: socket.socket, api_path: Path) -> None:
     connector = aiohttp.UnixConnector(str(api_path), force_close=True, limit=0)
     async with aiohttp.ClientSession("http://swarmpy", connector=connector) as connections:
         access = SessionAccess(connections)
-        public = {"sign-in": access.sign_in, "sign-out": access.sign_out}
+        public = {"sign-in": access.sign_in, "renew": access.renew, "sign-out": access.sign_out}
         access.known = frozenset((await lines.readline()).decode().split())
         async with Application(access, public).serve(listener):
             async for line in lines:

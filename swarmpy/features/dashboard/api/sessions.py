@@ -117,8 +117,8 @@ class SessionApi:
         user, session = found
         if operation == ("DELETE", user_tokens.SESSION_PATH):
             return await self._submit(c.SignOut(digest=digest), {})
-        if (now := self._context.clock.now()) >= session.used_at + sessions.RENEWAL_INTERVAL:
-            await self._submit(c.RenewSession(digest=digest, at=now), {})
+        if operation == ("POST", user_tokens.RENEWAL_PATH):
+            return await self._renew(session)
         if operation == ("GET", user_tokens.SESSION_PATH):
             return render.json_response({})
         current_user.set(user)
@@ -136,6 +136,13 @@ class SessionApi:
         now = self._context.clock.now()
         session = Session(digest=user_tokens.digest(secret.encode()), token=token, began_at=now, used_at=now)
         return await self._submit(c.SignIn(session=session), {"session": secret})
+
+    async def _renew(self, session: Session) -> web.Response:
+        """Record that the user has given a page input. Other requests prove nothing, since pages poll."""
+        now = self._context.clock.now()
+        if now < session.used_at + sessions.RENEWAL_INTERVAL:
+            return render.json_response({})
+        return await self._submit(c.RenewSession(digest=session.digest, at=now), {})
 
     async def _submit(self, command: c.SessionCommand, reply: render.Json) -> web.Response:
         """Submit a command as the node, since no role may change users."""

@@ -11,10 +11,11 @@ let error = "";
 
 async function submit(event) {
   event.preventDefault();
-  const token = event.target.elements.token.value.trim();
-  event.target.reset();
+  const { token: field, stay } = event.target.elements;
+  const token = field.value.trim();
+  field.value = "";
   try {
-    await signIn(token);
+    await signIn(token, stay.checked);
     location.reload();
   } catch (failure) {
     error = capitalize(failure.message);
@@ -35,6 +36,7 @@ export const signInPage = () =>
         h("input", { name: "token", type: "password", autocomplete: "off", required: true, autofocus: true }),
       ),
       h("p.muted", "An admin of this cluster gives you a token. It begins with SWMUSR."),
+      h("label.stay", h("input", { name: "stay", type: "checkbox" }), "Stay signed in when the browser is closed"),
       h("div", { role: "alert" }, error && notice("bad", error)),
       h("button.primary", "Sign in"),
     ),
