@@ -186,7 +186,8 @@ class Engine(Protocol):
         """Start the command unless it was started before, and return its exit code once it has ended.
 
         Only the call that starts it also gets the end of its output. Raises EngineError, with `conflict` as
-        for `create_hook`, and with `missing` some minutes after the end or after a restart of the Engine.
+        for `create_hook`, and with `missing` if the exit code is lost: some minutes after the end, after a
+        restart of the Engine, or if the command wrote output after the call that started it had gone.
         """
 
     async def has_image(self, image: str) -> bool:

@@ -6,7 +6,7 @@ bug.
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from datetime import datetime
 from typing import Any
 
@@ -416,6 +416,24 @@ def test_a_hook_outlasts_its_caller_and_is_followed_by_the_next(house: EngineHar
         assert raised.value.missing
 
     house.run(scenario)
+
+
+@pytest.mark.lab
+@pytest.mark.full
+def test_a_hook_that_prints_without_a_reader_is_awaited(real: EngineHarness) -> None:
+    async def scenario(engine: Engine) -> None:
+        key = await launch(engine, real, name="printing")
+        script = "for _ in 1 2 3 4 5 6 7 8; do echo x; sleep 0.5; done; touch /ended"
+        exec_id = await engine.create_hook(key, Hook(command=("sh", "-c", script)))
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(engine.run_hook(exec_id), 1)
+        with suppress(EngineError):
+            assert await engine.run_hook(exec_id) == (0, ""), "an Engine that keeps the code has the true one"
+        check = await engine.create_hook(key, Hook(command=("test", "-e", "/ended")))
+        assert await engine.run_hook(check) == (0, "")
+        await engine.remove(key)
+
+    real.run(scenario)
 
 
 def test_becomes_unhealthy(house: EngineHarness) -> None:
