@@ -85,7 +85,11 @@ def traefik_serves_requests_with_both_clis(cluster, tmp_path, monkeypatch):
     before = task_ids(cluster, *services)
     assert "is up to date" in cluster.swarmpy(*deploy).stdout
     cluster.docker(*deploy)
-    assert "0 to create, 0 to update, 0 to remove" in cluster.swarmpy(*deploy, "--plan").stdout
+    # Docker's CLI has dropped the labels that ask for Compose's behaviour, and nothing else.
+    plan = cluster.swarmpy(*deploy, "--plan").stdout
+    changed = {field for line in re.findall(r"changed: (.*)", plan) for field in line.split(", ")}
+    assert all(field.startswith("deploy.labels[io.swarmpy.") for field in changed), plan
+    assert plan.count("~ service") == plan.count("(restarts no tasks)"), plan
     assert task_ids(cluster, *services) == before
 
     for number in (1, 2):  # the second restart replaces the socket that the first one mounted
