@@ -151,9 +151,8 @@ class Netstack(KernelSubsystem):
     def remove_sandbox(self, sandbox: str) -> None:
         """Delete the veth pairs that have an end in `sandbox`."""
         for namespace in self.namespaces.values():
-            namespace.ports = {
-                name: port for name, port in namespace.ports.items() if port.sandbox != sandbox
-            }
+            for name in [name for name, port in namespace.ports.items() if port.sandbox == sandbox]:
+                del namespace.ports[name]  # in place, because a pending step may hold the dictionary
 
     def _ports(self) -> Iterable[BridgePort]:
         return (port for name in sorted(self.namespaces) for port in self.namespaces[name].ports.values())
