@@ -40,7 +40,9 @@ def test_a_missing_variable_in_a_label_hides_no_other_obstacle_and_adds_none(com
 
 def test_flags_need_no_grant_and_store_the_choice(commits):
     commits.follow("admin=admin.test")
-    commits.push(SHOP)
+    output = commits.push(SHOP)
+    assert "it joins s_edge in place of edge" in output
+    assert "carry no protection over" in output
     assert passwords(commits) == {"admin.test": ANN}
     assert commits.state.choices["stack/s"].values == {"no-label-routes": ("",)}
     commits.push(SHOP.replace("app", "app:2"))

@@ -177,10 +177,11 @@ def checked_stack(
         optional=request.optional,
         user=user,
     )
+    obstacles = obstacles or Obstacles(name, request.locations)
+    stack = paths.resolve(state, stack, obstacles)
     if labels is not None:
         stack = with_outcome(stack, labels)
-    obstacles = obstacles or Obstacles(name, request.locations)
-    stack = port_ranges.with_free_ports(state, paths.resolve(state, stack, obstacles))
+    stack = port_ranges.with_free_ports(state, stack)
     if build and build.run:
         obstacles.check()
         stack = temporary.narrowed(state, stack, f"{name}_{build.run}", request.needed)
