@@ -11,6 +11,7 @@ from swarmpy.model.specs import service_view
 HASH = "$6$salt$" + "a" * 86
 AUTH = f"basic-auth=ann:{HASH}"
 HOST = "Host(`a.test`)"
+TO_HTTPS = "m.s.redirectscheme.scheme=https; r.a.entrypoints=web; r.a.middlewares=s"
 UP = "{{upstreams 80}}"
 
 
@@ -44,6 +45,9 @@ def traefik(text):
         (f"r.a.rule={HOST} || Host(`b.test`) && PathPrefix(`/x`)", ["a.test", "b.test/x"]),
         (f"r.a.rule={HOST}; r.a.entrypoints=web", ["a.test,tls=off"]),
         (f"r.a.rule={HOST}; r.a.entrypoints=web; r.a.middlewares=x@file; r.b.rule={HOST}", ["a.test"]),
+        (f"r.a.rule={HOST}; {TO_HTTPS}", []),
+        (f"r.a.rule={HOST}; {TO_HTTPS},x@file", ["a.test !x@file"]),
+        (f"r.a.rule={HOST}; {TO_HTTPS},x@file; r.b.rule={HOST}", ["a.test"]),
         (f"r.a.rule={HOST} && ClientIP(`10.0.0.0/8`)", ["a.test !ClientIP"]),
         (f"r.a.rule={HOST} && !PathPrefix(`/x`)", ["a.test !!PathPrefix"]),
         (f"r.a.rule={HOST} && Path(`/hook`)", ["a.test/hook !Path"]),

@@ -36,13 +36,14 @@ class _Candidate(NamedTuple):
     entry_points: str
     is_unconditional: bool
     """Whether it takes every request below its path."""
+    redirects_to_https: bool = False
 
 
 def read(labels: Mapping[str, Mapping[str, str]], arguments: Sequence[str] = ()) -> list[Site]:
     """Return the sites in the labels of a stack's services. `arguments` are those of its own Traefik."""
     enabled = {name: found for name, found in labels.items() if _is_enabled(found)}
     reader = _Reader(enabled, arguments)
-    candidates = sorted(reader.candidates(), key=lambda one: -one.priority)
+    candidates = sorted(_serving(list(reader.candidates())), key=lambda one: -one.priority)
     sites = [one.site for one in candidates if not any(_hides(other, one) for other in candidates)]
     for name, found in enabled.items():
         if any(map(_VERSION_1.match, found)):
@@ -52,6 +53,17 @@ def read(labels: Mapping[str, Mapping[str, str]], arguments: Sequence[str] = ())
 
 def _is_enabled(labels: Mapping[str, str]) -> bool:
     return not any(key.lower() == "traefik.enable" and text.lower() in _FALSE for key, text in labels.items())
+
+
+def _serving(candidates: Sequence[_Candidate]) -> Iterator[_Candidate]:
+    """Leave out the routers that redirect to HTTPS. One that is guarded counts if its service has no other
+    kind, because it serves the requests that a load balancer has received over HTTPS.
+    """
+    served = {one.site.service for one in candidates if not one.redirects_to_https}
+    for one in candidates:
+        is_only_guard = one.site.service not in served and one.site.has_host and one.site.is_guarded
+        if is_only_guard or not one.redirects_to_https:
+            yield one
 
 
 def _hides(first: _Candidate, second: _Candidate) -> bool:
@@ -126,9 +138,9 @@ class _Reader:
                 site = site.lacking("Path", "a route also serves all that is below its path")
             only_redirects = is_plain and site.route.tls != OFF and not site.route.redirect
             is_internal = fields.get("service", "").endswith("@internal") and not site.route.redirect
-            if not (only_redirects or is_internal):
+            if not is_internal:
                 is_unconditional = not (term.others or term.is_exact)
-                yield _Candidate(site, rank, ",".join(sorted(entry_points)), is_unconditional)
+                yield _Candidate(site, rank, ",".join(sorted(entry_points)), is_unconditional, only_redirects)
 
     def _backend(self, router: _Definition) -> tuple[Site, list[str]]:
         """Return a site for the service that the router leads to, and that one's middlewares."""

@@ -191,6 +191,18 @@ async def test_a_protected_path_stays_protected_below_a_flags_route(shop):
     }
 
 
+async def test_a_host_that_is_added_later_is_protected_although_the_labels_are_left_out(shop):
+    await shop.deploy(one_service("staff"), "--label-routes")
+    add = ("--route-add", "other.test,port=80", "--route-add", "open.test,port=80,basic-auth=none")
+    assert "route other.test has the basic-auth" in await shop.run(
+        "service", "update", "-d", *add, "shop_web"
+    )
+    expected = {"shop.test": ANN, "other.test": ANN, "open.test": ()}
+    assert {key: one.basic_auth for key, one in shop.routes.items()} == expected
+    await shop.deploy(one_service("staff"))
+    assert {key: one.basic_auth for key, one in shop.routes.items()} == expected
+
+
 async def test_service_commands_carry_the_protection_too(shop):
     await shop.deploy(one_service("staff", PROXY))
     await shop.run("service", "update", "-d", "--route-add", "other.test,port=80", "shop_web")

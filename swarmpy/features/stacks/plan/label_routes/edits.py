@@ -1,5 +1,6 @@
 """Protects the routes that a request adds to one service, as `service create` and `service update` do."""
 
+from swarmpy.features.stacks.plan.label_routes import choice
 from swarmpy.features.stacks.plan.label_routes.guard import Guard, own_options
 from swarmpy.model.choices import SKIP_PROTECTION
 from swarmpy.model.errors import InvalidArgument
@@ -7,6 +8,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL, routes
 from swarmpy.model.objects import RouteOptions
 from swarmpy.model.proxy_labels import protection
 from swarmpy.model.proxy_labels import services as proxies
+from swarmpy.model.proxy_labels.sites import Site
 from swarmpy.model.specs import ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.lookup import choices
 from swarmpy.plan.settings.routes import with_options
@@ -22,10 +24,15 @@ def protected(
     running = {route.address: route for route in old.routes} if old else {}
     added = [route for route in view.routes if route.address not in running]
     stack = view.labels.get(NAMESPACE_LABEL, "")
-    if not added or stack in state.clones or not proxies.may_have_sites(text):
+    is_left_out = any(route.is_private for route in running.values()) and bool(choice.stored(state, stack))
+    if not added or stack in state.clones or not (is_left_out or proxies.may_have_sites(text)):
         return text, [], {}
     specs = (running_specs(state, stack) if stack else {}) | {view.name: view}
-    if not (sites := proxies.read(specs.values()).get(view.name)):
+    sites = proxies.read(specs.values()).get(view.name)
+    source = "its labels" if sites else "the service's other routes"
+    if not sites and is_left_out:  # of the labels, only the protection that they gave the routes remains
+        sites = [Site(view.name, route) for route in running.values()]
+    if not sites:
         return text, [], {}
     guard = Guard(view.name, sites, choices.values(state, SKIP_PROTECTION, view.name), running)
     lifts = routes.lifts_of(view.labels)
@@ -44,7 +51,7 @@ def protected(
         if given := [key for key, values in options.items() if values]:
             command = protection.skip_command(view.name, given)
             guard.warnings.append(
-                f"route {address} has the {' and '.join(given)} of its labels: to add it without, first run "
+                f"route {address} has the {' and '.join(given)} of {source}: to add it without, first run "
                 f"'{command}'"
             )
         if len(given) < len(options):
