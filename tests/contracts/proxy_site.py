@@ -131,7 +131,9 @@ class Site:
                 request.transport.get_extra_info("socket").setsockopt(*linger)
             request.transport.abort()
             return web.Response()
-        if request.path.endswith("/acme-challenge/mail"):
+        if "/acme-challenge/moved" in request.path:
+            return web.Response(status=302, headers={"Location": f"https://other.test{request.path}"})
+        if "/acme-challenge/mail" in request.path:
             self.challenges.append((request.path_qs, {key.lower() for key in request.headers}))
             return web.Response(text="mail.its-own_key\n")
         if request.path == "/page":
