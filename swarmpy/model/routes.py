@@ -68,6 +68,8 @@ class Backend:
     authenticator: str = ""
     """The one of `ProxyConfig.authenticators` that its `forward-auth` asks, or "" if there is none."""
     is_authenticator: bool = False
+    identity_headers: frozenset[str] = frozenset()
+    """The headers that no client may send to the service; see `labels.forward_auth.identity_headers`."""
     aliases: tuple[Route, ...] = ()
     """The service's later routes that share the backend; see `by_backend`."""
 

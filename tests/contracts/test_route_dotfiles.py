@@ -11,7 +11,7 @@ pytestmark = root
 HIDDEN = (
     *("/.env", "/.env?x", "/.env/", "/.env.production", "/.env~", "/.git", "/.git/", "/.git/refs/heads/main"),
     *("//.env", "/%2eenv", "/.%65nv", "/%2F.git%2Fconfig", "/;a/.env", "/.env;a", "/.ENV", "/.Git/config"),
-    *("/\\.env", "/%5c.git%5cconfig", "/a\\..\\.env", "/a/..%5C.env", "/.env%20"),
+    *("/\\.env", "/%5c.git%5cconfig", "/a/..%5C.env", "/.env%20"),
 )
 SERVED = ("/", "/env", "/.gitignore", "/.environment", "/.well-known/a", "/ann/shop.git/info", "/a/raw/.env")
 
@@ -26,7 +26,7 @@ async def test_dotfiles_are_hidden_unless_the_route_allows_them(site):
     for prefix in ("a.test", "a.test/v1.0"):
         assert await statuses(prefix, HIDDEN) == dict.fromkeys(HIDDEN, 404)
         assert await statuses(prefix, SERVED) == dict.fromkeys(SERVED, 200)
-        assert set((await statuses(prefix, ("/a/../.env", "/%2e/.env"))).values()) == {400}
+        assert set((await statuses(prefix, ("/a/../.env", "/%2e/.env", "/a\\..\\.env"))).values()) == {400}
         with_nul = await site.curl(f"http://{prefix}/.env%00.png")
         assert with_nul.status in (400, 404)  # newer releases of HAProxy refuse to decode it
     assert set((await statuses("b.test", ("/.env", "/.git/config"))).values()) == {200}

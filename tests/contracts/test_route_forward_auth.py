@@ -97,6 +97,20 @@ async def test_the_visitor_gets_the_redirect_or_refusal_with_its_cookies(site, a
     assert "forward-auth service refused" in (await until_logged(site, 1))[0][3]
 
 
+async def test_no_route_of_the_service_lets_a_client_set_or_remove_an_identity(site, auth):
+    fewer = f"b.test,port=8001,tls=off,forward-auth=http://auth:{PORT}/ Authorization Cookie"
+    await apply(site, f"{ROUTE}; a.test/open,port=8001,https-redirect=false; {fewer}")
+    sent = (*SESSION, "-HRemote-User: root", "-HRemote_Groups: admins", "-HAuthorization: Bearer own")
+    for url, credentials in (("a.test/open", {"authorization", "cookie"}), ("b.test/", set())):
+        seen = (await site.curl(f"http://{url}", *sent)).seen
+        assert seen["task"] == "t1"
+        assert {
+            name for name in seen if name.startswith(("remote", "authorization", "cookie"))
+        } == credentials
+    seen = (await site.curl("http://a.test/", *SESSION, "-HConnection: x, Remote-Groups")).seen
+    assert "remote" not in seen.get("connection", "").lower(), "a proxy in the task would drop that header"
+
+
 async def test_without_an_answer_nothing_reaches_the_application(site, auth):
     async def status():
         return (await site.curl("http://a.test/slow", *SESSION)).status

@@ -108,3 +108,31 @@ async def test_only_the_root_route_of_the_exact_host_gets_a_foreign_token(site):
     for host in ("c.test", "d.test", "ops.test"):
         assert (await site.get(host, f"{CHALLENGE}/mail")).body == "mail.thumb"
     assert site.challenges == []
+
+
+async def test_a_token_that_was_not_announced_is_the_clusters_if_the_service_lacks_it(site):
+    """A node whose daemon is down gets no announcement."""
+    await announce(site, "a.test; b.test,allow=192.0.2.1; c.test,tls=internal")
+    token = "x" * 43
+    for host in ("a.test", "b.test"):
+        assert (await site.get(host, f"{CHALLENGE}/{token}")).body == f"{token}.thumb"
+        assert (await site.get(host, f"{CHALLENGE}/mail{token}")).body.strip() == "mail.its-own_key"
+    assert (await site.get("c.test", f"{CHALLENGE}/{token}")).task == "t1"
+    for host, status in (("a.test", 302), ("b.test", 200)):
+        assert (await site.get(host, f"{CHALLENGE}/moved{token}")).status == status
+
+
+async def test_a_backslash_leads_past_no_protected_path(site):
+    """To a parser that follows the URL standard, as that of Node.js does, it is a slash."""
+    closed = "tls=off,allow=192.0.2.1"
+    await site.apply({f"{A}; a.test/admin,{closed}; b.test,{closed}; b.test/open,tls=off": "t1"})
+    expected = {"a.test/admin\\x": 403, "a.test/x\\..\\admin": 400, "b.test/open/x\\..\\..\\y": 400}
+    assert {url: (await site.curl(f"http://{url}")).status for url in expected} == expected
+    for path in ("/a\\b", "/admin%5Cb"):
+        assert (await site.get("a.test", path)).seen["path"] == path
+
+
+async def test_no_route_opens_a_tunnel_for_further_requests(site):
+    await site.apply({A: "t1"})
+    reply = await site.curl("http://a.test/", "--http2")
+    assert (reply.task, reply.seen.get("upgrade")) == ("t1", None)

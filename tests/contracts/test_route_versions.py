@@ -182,3 +182,20 @@ async def test_the_largest_entry_fits_the_smallest_buffer(site, browser):
     shown = await runtime.ask(site.process.socket, f"@1 show map {site.directory / versions.MAP_FILE}")
     assert runtime.parse_map(shown) == versions.entries(wanted) != {}
     assert await load_pages(browser, 1) == {"b": 1}
+
+
+async def test_the_list_of_tried_versions_is_never_taken_from_the_path(site):
+    wanted = config({f"{A}; a.test/admin,tls=off,allow=192.0.2.1": "t1"})
+    backends = tuple(
+        replace(one, servers=(replace(one.servers[0], version="a"),), versions=("a", "b"))
+        for one in wanted.backends
+    )
+    await site.proxy.apply(site.namespace, replace(wanted, backends=backends))
+    for sent, received in [
+        ("/admin&swarmpy_tried=b", "/admin&swarmpy_tried=b"),
+        ("/a?swarmpy_tried=b", "/a"),
+        ("/a?v=1&swarmpy_tried=b", "/a?v=1"),
+        ("/a?v=1?swarmpy_tried=b", "/a?v=1"),
+    ]:
+        reply = await site.curl(f"http://a.test{sent}", "-HSec-Fetch-Dest: script")
+        assert reply.seen["path"] == received

@@ -16,6 +16,7 @@ _RESERVED = frozenset(
     | {"x-forwarded-for", "x-forwarded-host", "x-forwarded-prefix", "x-forwarded-proto"}
 )
 """The headers that frame a request, and those that the proxy sets."""
+_CREDENTIALS = frozenset({"authorization", "cookie"})
 
 
 class ForwardAuth(NamedTuple):
@@ -63,6 +64,13 @@ def parse(text: str) -> ForwardAuth:
 def spelling(header: str) -> str:
     """Return the form in which a header's name equals all that CGI and WSGI servers take for the same."""
     return header.lower().replace("_", "-")
+
+
+def identity_headers(options: Iterable[ForwardAuth]) -> frozenset[str]:
+    """Return the `spelling` of each header that an application behind these options believes. It verifies
+    credentials itself, and its other routes may need them.
+    """
+    return frozenset(spelling(name) for auth in options for name in auth.headers) - _CREDENTIALS
 
 
 def _unique(headers: Iterable[str]) -> tuple[str, ...]:

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping, Set
 from dataclasses import replace
 
+from swarmpy.model.labels.forward_auth import identity_headers
 from swarmpy.model.labels.routes import LABEL, OFF, Route, Settings, routes_of
 from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry
 from swarmpy.model.routes import (
@@ -70,7 +71,7 @@ def _auth_route(asker: Route) -> Route:
     auth = asker.forward_auth
     assert auth is not None
     return Route(
-        f"{auth.scheme}.{auth.port}.{asker.hold_timeout}.invalid",  # so each set of options has its backend
+        f"{auth.scheme}_{auth.port}_{asker.hold_timeout}",  # names the backend; no route can have this host
         port=auth.port,
         tls=OFF,
         protocol=auth.scheme,
@@ -92,6 +93,7 @@ def _backends(
     pages = dict(service.pages)
     found = []
     routes = routes_of({LABEL: text})
+    identities = identity_headers(one.forward_auth for one in routes if one.forward_auth)
     groups = by_backend(
         one._replace(eject=False) if one.address in service.no_ejection else one for one in routes
     )
@@ -114,6 +116,7 @@ def _backends(
             aliases=tuple(aliases),
             cookie_key=service.cookie_key,
             authenticator=route_name(asked, _auth_route(route)) if asked else "",
+            identity_headers=identities,
         )
         found.append(_with_versions(plain, versioned, lost_peers))
     return tuple(found)

@@ -189,6 +189,9 @@ def _restrictions(backend: Backend, settings: Settings, directory: str, *, has_t
         if backend.error_page:
             unavailable = own_page(503, backend.error_page, directory)
         yield from forward_auth.rules(backend, f"{unavailable} {TRY_AGAIN}")
+    yield from forward_auth.identity_rules(backend)
+    # After that upgrade, requests for any path and with any header would reach the task inside a tunnel.
+    yield " http-request del-header upgrade if { req.hdr(upgrade) -i h2c }"
     yield from _hide_private_files(backend)
     if route.maintenance:
         maintenance = page(503, "Down for maintenance", "Please try again in a few minutes.")

@@ -97,7 +97,7 @@ HANDOVER = "handover"
 """After a reload, the old worker gets one more request on each idle connection. Its routes and servers can no
 longer be changed, so it skips all rules, and this backend passes those requests to the new worker.
 """
-_PLAIN_PATH = "^(/[^./%;][^/%;]*)*/?$"
+_PLAIN_PATH = r"^(/[^./%;\\][^/%;\\]*)*/?$"
 """A path that has only one spelling, and that the proxy does not answer itself."""
 _HANDSHAKE_HEADERS = (
     *("Host", "Origin", "Connection", "Upgrade"),
@@ -474,12 +474,13 @@ def _health(config: ProxyConfig) -> Iterator[str]:
 def _dispatch(directory: str, thumbprint: str, config: ProxyConfig) -> Iterator[str]:
     """Choose the backend. The path is matched as a task may read it, so that no other spelling of it avoids
     a route's restrictions: decoded, without parameters or repeated slashes, and never with dot segments.
+    A backslash is a slash to a parser that follows the URL standard, unless it is encoded.
     """
     lookup = _lookup(directory)
     unmatched = "unless { var(txn.route) -m found }"
     yield " http-request deny deny_status 400 unless { var(txn.host) -m found }"
     yield " http-request unset-var(txn.path)"  # so that one that cannot be decoded is refused
-    yield " http-request set-var(txn.path) path,url_dec"
+    yield r" http-request set-var(txn.path) 'path,regsub(\x5c,/,g),url_dec'"
     yield (
         """ http-request set-var(txn.path) "var(txn.path),regsub(';[^/]*','',g),regsub('//+',/,g)\""""
         " if { var(txn.path) -m sub ; // }"

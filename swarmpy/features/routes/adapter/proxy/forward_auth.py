@@ -56,7 +56,7 @@ def connection_reuse(backend: Backend) -> list[str]:
 def rules(backend: Backend, unavailable: str) -> Iterator[str]:
     """Yield a route's rules. `unavailable` is the rule that answers if the service has not decided."""
     route = backend.route
-    if (auth := route.forward_auth) is None:
+    if route.forward_auth is None:
         return
     yield " http-request set-var(txn.reason) str(auth-failed)"
     if backend.authenticator:  # otherwise the script may not be loaded
@@ -67,12 +67,20 @@ def rules(backend: Backend, unavailable: str) -> Iterator[str]:
     yield " http-request deny deny_status 400 if { var(txn.reason) -m str left }"
     yield f"{unavailable} unless {{ var(txn.authorized) -m found }}"
     yield " http-request unset-var(txn.reason)"
-    # After that upgrade, further requests would reach the task inside a tunnel.
-    yield " http-request del-header upgrade if { req.hdr(upgrade) -i h2c }"
-    if auth.headers:
-        names = "|".join(word(spelling(name)).replace("-", "[^a-z0-9]") for name in auth.headers)
+
+
+def identity_rules(backend: Backend) -> Iterator[str]:
+    """Yield the rules that replace a client's identity headers. A task cannot tell which route a request
+    took, so every route of the service removes them.
+    """
+    auth = backend.route.forward_auth
+    passed = auth.headers if auth else ()
+    if removed := sorted({*map(spelling, passed), *backend.identity_headers}):
+        names = "|".join(word(name).replace("-", "[^a-z0-9]") for name in removed)
         yield f" http-request del-header '^({names})$' -m reg"
-    for number, name in enumerate(auth.headers, 1):
+        # A further proxy in the task would drop the headers that this one names.
+        yield f" http-request del-header connection if {{ req.hdr(connection) -i -m reg '^({names})$' }}"
+    for number, name in enumerate(passed, 1):
         value = f"var(txn.identity{number})"
         yield f" http-request add-header {word(name)} %[{value}] if {{ {value} -m found }}"
 

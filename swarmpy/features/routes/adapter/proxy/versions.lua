@@ -49,12 +49,14 @@ local function kind_of(txn)
 end
 
 -- Returns the value of the parameter TRIED or "", and sets `txn.original` to the path and query without it.
+-- The path must stay as it is, because it has already chosen the route and its protections.
 local function take_tried(txn)
   local original, tried = txn.sf:pathq():match("^(.*)[?&]" .. TRIED .. "=([%w.]+)$")
-  if original then
-    txn:set_var("txn.original", original)
+  if not original or original:match("^[^?]*") ~= txn.sf:path() then
+    return ""
   end
-  return tried or ""
+  txn:set_var("txn.original", original)
+  return tried
 end
 
 -- Returns the servers of the versions that `accepts`, and whether the route has such a version.
