@@ -375,8 +375,8 @@ def serving(routes: Sequence[Route], wanted: Route) -> Route | None:
     """Return the one of `routes` that gets the requests for the address of `wanted`."""
     host = best_host(wanted.host, {route.host for route in routes})
     path = wanted.path.rstrip("/") + "/"
-    matching = (one for one in routes if one.host == host and path.startswith(one.path.rstrip("/") + "/"))
-    return max(matching, key=lambda route: len(route.path), default=None)
+    matching = [one for one in routes if one.host == host and path.startswith(one.path.rstrip("/") + "/")]
+    return max(matching, key=lambda route: len(route.path)) if matching else None
 
 
 _OPTIONS: dict[str, Option] = {
