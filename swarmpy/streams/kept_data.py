@@ -177,9 +177,11 @@ def way_back(state: ClusterState, snapshot_id: str, keys: Iterable[Key]) -> list
     return [f"To get the earlier data back: {command}" for command in commands]
 
 
-def ways_back_since(before: ClusterState, state: ClusterState, names: Container[str]) -> Iterator[str]:
+def ways_back_since(
+    before: ClusterState, state: ClusterState, names: Container[str], *, overwrite: bool = False
+) -> Iterator[str]:
     """Yield `way_back` for those of the named volumes whose data was replaced between the two states, or
-    what became of an old copy.
+    what became of an old copy. With `overwrite`, data that is not on record as one may be unrelated.
 
     If the operation began again under a new leader, only its last snapshot has every write.
     """
@@ -190,7 +192,8 @@ def ways_back_since(before: ClusterState, state: ClusterState, names: Container[
     for key, snapshot_id in latest.items():
         record = record_of(before, *key)
         others: list[Volume | BindSource] = [*before.volumes_named(key[0]), *before.bind_sources_at(key[0])]
-        if not (record and record.users) and any(one.users for one in others):
+        is_old = not (record and record.users) and any(one.users for one in others)
+        if is_old and (not overwrite or copies.is_replaceable(before, *key)):
             yield copies.stored_note(state, key, snapshot_id)
         else:
             yield from way_back(state, snapshot_id, [key])

@@ -45,7 +45,7 @@ class VolumeMoves:
             skips_snapshot=not snapshot,
         )
         await self._follow((await self._control.submit(request)).id, name, source, display)
-        for line in ways_back_since(state, await self._control.read_state(), names):
+        for line in ways_back_since(state, await self._control.read_state(), names, overwrite=overwrite):
             await self._emit({"message": line})
         if display.running:
             await self._emit({"message": f"Starting the tasks on {target.hostname}"})
