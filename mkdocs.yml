@@ -45,6 +45,7 @@ nav:
           - docs/how-to/wireguard.md
           - docs/how-to/remote-access.md
           - docs/how-to/users.md
+          - docs/how-to/move-from-compose.md
           - docs/how-to/migrate-from-swarm.md
           - docs/how-to/vagrant.md
       - Deploy:
@@ -140,6 +141,7 @@ nav:
           - docs/design/snapshots.md
           - docs/design/replication.md
           - docs/design/checkpoints.md
+          - docs/design/take-over.md
           - docs/design/data-rollback.md
           - docs/design/backup.md
           - docs/design/log-history.md

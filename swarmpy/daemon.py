@@ -107,6 +107,7 @@ from swarmpy.features.snapshots.adapter.host import SnapshotHost
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
 from swarmpy.features.status.feature import Overview
+from swarmpy.features.takeover.feature import Takeovers
 from swarmpy.features.users.feature import Users
 from swarmpy.features.wireguard.feature import WireGuard
 from swarmpy.model.labels.devices import MAX_ENTRIES, parse_pattern
@@ -134,6 +135,7 @@ from swarmpy.ports import (
 from swarmpy.streams import lateness
 lazy from swarmpy.adapters.raft.log import RaftLog
 lazy from swarmpy.features.history.adapter.logs import FileLogs
+lazy from swarmpy.features.takeover.adapter import EngineProjects
 lazy from swarmpy.features.wireguard.adapter.tunnels import WireGuardTunnels
 lazy from swarmpy.features.wireguard.port import Tunnels
 
@@ -247,6 +249,7 @@ class SystemDependencies:
             Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs, self.snapshots.files),
             DataRollback(self.snapshots.restic),
             Clones(self.snapshots.restic),
+            Takeovers(self._make_projects, self.snapshots.restic, blobs),
             Replication(drbd),
             Checkpoints(
                 lambda: make_checkpoint_ports(
@@ -260,6 +263,9 @@ class SystemDependencies:
                 images,
             ),
         ]
+
+    def _make_projects(self) -> EngineProjects:
+        return EngineProjects(self.engine.client, self.task_access.layer_databases)
 
     def _open_logs(self, proxies: HAProxyHost) -> KeptLogs:
         return FileLogs(self._state_dir / "history" / "logs", self.clock, lambda: proxies.current)

@@ -59,8 +59,7 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
     """
     provided = {COMMIT_VARIABLE: commit, **environ} if commit else environ
     context = Context(provided, interpolate=interpolate, overlay=overlay, problems=problems or strict())
-    context.reading = reading or Reading()
-    context.contents = {} if contents is None else contents
+    context.reading, context.contents = reading or Reading(), {} if contents is None else contents
     env_files = env_files or discovery.env_files(context)
     context, from_files = _project_context(context, _directory_of(files), env_files, "")
     files = files or discovery.compose_files(context, reads_override)
@@ -91,6 +90,7 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
         context.kept,
         context.skipped_override,
         dotenv_paths=context.dotenv_paths,
+        files=[os.path.relpath(path, context.directory) for path in files],
         run=run.key if run else "",
         needed=[key for key in needed if key in model["services"]],
     )

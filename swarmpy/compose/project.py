@@ -50,6 +50,8 @@ class Project:
     skipped_override: tuple[str, str] | None = None
     """The default file and its override file, if only the first was read."""
     dotenv_paths: list[str] = field(default_factory=list)
+    files: list[str] = field(default_factory=list)
+    """The Compose files that were read, relative to `directory`."""
     run: str = ""
     needed: list[str] = field(default_factory=list)
     """For `swarmpy run`, the key of its service, and those of the services that must start before it."""

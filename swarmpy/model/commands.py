@@ -41,6 +41,8 @@ from swarmpy.model.objects import (
     Snapshot,
     SnapshotSettings,
     StackSettings,
+    Takeover,
+    TakeoverPhase,
     Task,
     TaskStatus,
     TrafficCheck,
@@ -826,6 +828,32 @@ class CancelRelease(Command, frozen=True, kw_only=True, tag="cancel-release"):
     stack: str
 
 
+class BeginTakeover(Command, frozen=True, kw_only=True, tag="begin-takeover"):
+    """Store a take-over. This is a step of the command that starts its release."""
+
+    takeover: Takeover
+
+
+class AdvanceTakeover(Command, frozen=True, kw_only=True, tag="advance-takeover"):
+    """Report that the work of a take-over's `phase` is done, or the `error` that holds it up."""
+
+    stack: str
+    release_id: str
+    phase: TakeoverPhase
+    error: str = ""
+    gives_up: bool = False
+    snapshot: str = ""
+    """The ID of the snapshot that the phase has taken. In a return, the phase then goes on."""
+    lacks: tuple[str, ...] = ()
+
+
+class HandBack(Command, frozen=True, kw_only=True, tag="hand-back"):
+    """Remove a stack and start the containers that it took over, `with_data` on the data of that time."""
+
+    stack: str
+    with_data: bool = False
+
+
 class StartRelease(Command, frozen=True, kw_only=True, tag="start-release"):
     """Have the leader carry out the steps of `release`. The caller generates its ID, and the leader its
     number and author. It is refused if the stack's latest release no longer has the number `follows`.
@@ -847,6 +875,7 @@ class FollowStack(Command, frozen=True, kw_only=True, tag="follow-stack"):
     """Whether the commit that runs is deployed again, with the new settings."""
     stack_settings: StackSettings | None = None
     """The stack's settings after `--route` and `--route-rm`."""
+    take_over: bool = False
 
 
 class ChangeVariables(Command, frozen=True, kw_only=True, tag="change-variables"):
@@ -1123,6 +1152,9 @@ AnyCommand = (
     | RecordComposeReading
     | ChooseOverride
     | StartClone
+    | BeginTakeover
+    | AdvanceTakeover
+    | HandBack
     | ControlUpdate
     | DecideCanary
     | JudgeUpdate

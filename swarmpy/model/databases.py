@@ -1,5 +1,8 @@
 """What is known about the common database images: their ports, and the settings that they read only once."""
 
+import re
+from typing import NamedTuple
+
 _BY_PORT = {
     1433: "SQL Server",
     1521: "Oracle",
@@ -79,6 +82,39 @@ def of_image(repository: str) -> str:
 def of_known_image(repository: str) -> str:
     """Like `of_image`, but with a phrase for the other stores."""
     return "a data store" if repository.rpartition("/")[2] in OTHER_STORES else of_image(repository)
+
+
+class MajorChange(NamedTuple):
+    """A database, and the major versions before and after a change of its image."""
+
+    product: str
+    old: str
+    new: str
+
+
+def major_change(old: str, new: str) -> MajorChange | None:
+    """Return how two images, each as NAME:TAG, differ in their database's major version, if the tags tell."""
+    products = {of_image(name.rpartition(":")[0]) for name in (old, new)}
+    product = min(products)
+    if len(products) > 1 or product in ("", "Memcached"):
+        return None
+    before, after = (_major_version(product, name) for name in (old, new))
+    length = min(len(before), len(after))  # mysql:8 may mean 8.4
+    if before[:length] == after[:length]:
+        return None
+    return MajorChange(product, ".".join(before), ".".join(after))
+
+
+def _major_version(product: str, name: str) -> list[str]:
+    """Return the numbers that name a series with its own format of files, or none for a tag like `latest`."""
+    repository, _, tag = name.rpartition(":")
+    if found := re.search(r"(?:^|-)pg([0-9]+)", tag):
+        return [found[1]]
+    found = re.match(r"([0-9]+)(?:\.([0-9]+))?", tag)
+    if found is None or repository.rpartition("/")[2] in ("pgvector", "timescaledb"):  # their own versions
+        return []
+    has_two = product in ("MariaDB", "MongoDB", "MySQL") or (product, found[1]) == ("PostgreSQL", "9")
+    return [found[1], found[2]] if has_two and found[2] else [found[1]]
 
 
 def default_directory(repository: str) -> tuple[str, str]:

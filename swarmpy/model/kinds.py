@@ -40,6 +40,7 @@ from swarmpy.model.objects import (
     StackGrants,
     StackSettings,
     StandaloneContainer,
+    Takeover,
     Task,
     User,
     Volume,
@@ -295,6 +296,7 @@ COMPOSE_READING: Kind[ComposeReading] = Kind(
     "compose-reading", ComposeReading, lambda item: item.id, plural="compose_readings"
 )
 CLONE: Kind[Clone] = Kind("clone", Clone, lambda item: item.id, redacted=("basic_auth",))
+TAKEOVER: Kind[Takeover] = Kind("takeover", Takeover, lambda item: item.id)
 CHOICES: Kind[Choices] = Kind("choice", Choices, lambda item: item.id)
 SNAPSHOT: Kind[Snapshot] = Kind("snapshot", Snapshot, lambda item: item.id)
 PLACEMENT: Kind[SnapshotPlacement] = Kind(
@@ -354,6 +356,7 @@ REGISTRY: dict[str, Kind[Any]] = {
         STACK_SETTINGS,
         CLONE,
         CHOICES,
+        TAKEOVER,
     )
 }
 """By name, in the order in which snapshots store them."""

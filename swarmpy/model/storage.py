@@ -49,6 +49,11 @@ def is_node_local(driver: str, options: Mapping[str, str]) -> bool:
     return driver == "local" and not (has_server or is_network(file_system) or file_system in MEMORY_TYPES)
 
 
+def bound_options(folder: str) -> dict[str, str]:
+    """Return the options of a local volume that is bound to a host folder."""
+    return {"type": "none", "o": "bind", "device": folder}
+
+
 def bound_path(options: Mapping[str, str]) -> str:
     """Return the host folder that a local volume with these options is bound to, or ""."""
     device = options.get("device", "")

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from swarmpy.model import platforms
 from swarmpy.model.images import (
     canonical_name,
+    engine_tag,
     format_variants,
     parse_config,
     pinned_id,
@@ -159,6 +160,8 @@ def may_fetch(state: ClusterState, node_id: str, image_id: str) -> bool:
 
     An adopted task does not count, because its spec is only the node's word.
     """
+    if any(one.awaits_image(node_id, engine_tag(image_id)) for one in state.takeovers):
+        return True
     failovers = (task for node, task in secondary_tasks(state) if node.id == node_id)
     return any(
         task.status.state not in TERMINAL

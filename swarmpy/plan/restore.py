@@ -63,6 +63,7 @@ def restore(
         *(Put(user.with_suspension(on=True)) for user in state.users if user.credentials),
         *_abandoned_snapshots(state),
         *(Put(_abandoned_rollback(now, item)) for item in state.releases if item.awaits_data),
+        *_abandoned_takeovers(now, state),
         *(Put(_outdated_checkpoint(item)) for item in state.checkpoints),
         *(Put(retire(task, now, TaskState.REMOVE)) for task in state.one_off_tasks()),
     ]
@@ -144,6 +145,15 @@ def _abandoned_rollback(now: int, release: Release) -> Release:
     """End a rollback with data, which would replace what has been written since the backup."""
     reason = "the cluster was restored: if the rollback had not ended, run it again, or the data may be mixed"
     return replace(release, state="failed", reason=reason, steps=b"", ended_at=now)
+
+
+def _abandoned_takeovers(now: int, state: ClusterState) -> Iterator[Put]:
+    """End the take-overs, since nothing tells what has run since the backup. An admin can hand each back."""
+    reason = "the cluster was restored"
+    for takeover in (item for item in state.takeovers if not item.has_ended):
+        yield Put(replace(takeover, phase="failed", since=now, error="", reason=reason))
+    for release in (item for item in state.releases if item.takeover):
+        yield Put(replace(release, state="failed", reason=reason, steps=b"", ended_at=now, takeover=None))
 
 
 def _outdated_checkpoint(checkpoint: Checkpoint) -> Checkpoint:

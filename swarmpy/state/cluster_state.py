@@ -43,6 +43,7 @@ from swarmpy.model.objects import (
     StackGrants,
     StackSettings,
     StandaloneContainer,
+    Takeover,
     Task,
     User,
     Volume,
@@ -99,6 +100,7 @@ class ClusterState:
     bind_sources: Table[BindSource] = field(default_factory=Table)
     stack_settings: Table[StackSettings] = field(default_factory=Table)
     choices: Table[Choices] = field(default_factory=Table)
+    takeovers: Table[Takeover] = field(default_factory=Table)
     requests: RequestCache = field(default_factory=RequestCache)
     indexes: Mapping[IndexName, Index[Any]] = field(default_factory=lambda: dict.fromkeys(_INDEXES, _EMPTY))
 

@@ -206,7 +206,10 @@ def ways_back_since(
 async def copy_ahead(open_stream: OpenStream, state: ClusterState, stack: str) -> None:
     """Update the local copies of a stack's volumes without a freeze, which shortens its next release."""
     entries = saved.volume_entries(state)
-    known = (entries.get(key) for key in saved.data_of(state, history.service_names(state, stack)))
+    keys = list(saved.data_of(state, history.service_names(state, stack)))
+    if (takeover := state.takeovers.get(stack)) is not None and takeover.precedes_release:
+        keys += ((name, takeover.node_id) for name in takeover.data)
+    known = map(entries.get, keys)
     wanted = [one for one in known if one and one.taken_at and not one.error and saved.is_copied(one)]
 
     async def copy(node: Node) -> str:

@@ -22,6 +22,7 @@ from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
 from swarmpy.features.status.feature import Overview
+from swarmpy.features.takeover.feature import Takeovers
 from swarmpy.features.users.api.settings import ListenerSettings
 from swarmpy.features.users.feature import Users
 from swarmpy.features.wireguard.feature import WireGuard
@@ -56,6 +57,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None, da
         Snapshots(lambda: restic(), None, None, None),  # noqa: PLW0108  tests replace it
         DataRollback(lambda: restic()),  # noqa: PLW0108
         Clones(lambda: restic()),  # noqa: PLW0108
+        Takeovers(projects=None, restic=None),
         Replication(None),
         Checkpoints(ports=None),
         Memory(host=None),

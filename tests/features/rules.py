@@ -19,6 +19,7 @@ from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
 from swarmpy.features.status.feature import Overview
+from swarmpy.features.takeover.feature import Takeovers
 from swarmpy.features.users.feature import Users
 from swarmpy.features.wireguard.feature import WireGuard
 from swarmpy.node.feature import rules_of
@@ -41,6 +42,7 @@ FEATURES = [
     Snapshots,
     DataRollback,
     Clones,
+    Takeovers,
     Replication,
     Checkpoints,
     Memory,

@@ -37,6 +37,18 @@ _WITH_FLAGS = (
 )
 
 
+def in_namespace[T](lab: layout.Lab, node: str, work: Callable[[], T]) -> T:
+    """Call `work` in a node's network namespace."""
+
+    def enter() -> T:
+        with open(f"/proc/{nodes.require_running(lab, lab.node(node)).pid}/ns/net") as namespace:
+            os.setns(namespace, os.CLONE_NEWNET)
+        return work()
+
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(enter).result()
+
+
 class Site:
     """A lab, and what both tools need of it."""
 
@@ -96,17 +108,7 @@ class Site:
         return {f"port {port} from outside": max(outside), f"port {port} on loopback": max(local)}
 
     def inside[T](self, node: str, work: Callable[[], T]) -> T:
-        """Call `work` in a node's network namespace."""
-
-        def enter() -> T:
-            with open(
-                f"/proc/{nodes.require_running(self.lab, self.lab.node(node)).pid}/ns/net"
-            ) as namespace:
-                os.setns(namespace, os.CLONE_NEWNET)
-            return work()
-
-        with ThreadPoolExecutor(1) as thread:
-            return thread.submit(enter).result()
+        return in_namespace(self.lab, node, work)
 
     def _run_checked(self, *command: str) -> None:
         done = labs.run_on_node(self.lab, self._first.name, command)

@@ -122,4 +122,11 @@ async def connected_containers(
     ]
     found = await cache.inspect_listed(client, listed)
     # The network filter also matches ID prefixes.
-    return [item for item in found if any(name in names for name, _ in item.networks)]
+    found = [item for item in found if any(name in names for name, _ in item.networks)]
+    return [item for item in found if not _was_taken_over(item)]
+
+
+def _was_taken_over(container: ObservedContainer) -> bool:
+    """Return whether Compose has left the container on a network of its own, whose name a stack now has."""
+    is_composed = "com.docker.compose.config-hash" in container.labels
+    return is_composed and container.state != "running" and not container.options

@@ -176,7 +176,10 @@ class EngineVolumes:
                 continue
             is_composed = "com.docker.compose.config-hash" in labels  # its images have the project too
             project = labels.get("com.docker.compose.project", "") if is_composed else ""
-            for mount in (one for one in item.get("Mounts") or () if one.get("RW")):
+            writable = [one for one in item.get("Mounts") or () if one.get("RW")]
+            if project and not any(one.get("Name") or one.get("Source") for one in writable):
+                found.append(ForeignWriter("", container_name(item), project))
+            for mount in writable:
                 sources = [mount.get("Name") or mount.get("Source", "")]
                 if mount.get("Driver") == "local" and (volume := await self._inspect(mount["Name"])):
                     sources.append(bound_path(volume.get("Options") or {}))

@@ -44,7 +44,11 @@ ADDED_COMMANDS: dict[str, tuple[str, ...]] = {
     "net": ("swarmpy.features.wireguard.cli.table",),
     "node": ("swarmpy.features.maintenance.cli.table",),
     "service": ("swarmpy.features.data_rollback.cli.table", "swarmpy.features.stacks.cli.table"),
-    "stack": ("swarmpy.features.clones.cli.table", "swarmpy.features.git.cli.table"),
+    "stack": (
+        "swarmpy.features.clones.cli.table",
+        "swarmpy.features.git.cli.table",
+        "swarmpy.features.takeover.cli.table",
+    ),
     "system": ("swarmpy.features.history.cli.table",),
     "volume": ("swarmpy.features.replication.cli.table",),
 }

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 
 import msgspec
 
@@ -22,11 +23,13 @@ from swarmpy.features.stacks.plan.label_routes import choice
 from swarmpy.features.stacks.plan.label_routes.conversion import Outcome
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.ports import PrivatePorts, check_way_in
+from swarmpy.features.stacks.plan.predecessor import Predecessor
 from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.features.stacks.streams import find_local_networks, inspect_sources, with_external_volumes
+from swarmpy.features.takeover.streams import find_project
 from swarmpy.model import compose_terms, decoding
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.objects import Build, StackSettings, User
+from swarmpy.model.objects import Build, StackSettings, Takeover, User
 from swarmpy.model.specs import compact_json, service_view
 from swarmpy.plan.access.masking import Mask
 from swarmpy.plan.access.ownership import Owner
@@ -63,6 +66,7 @@ class CommitPlanner:
         self.labels = choice.Decision(build.stack, Outcome())
         self.stack_settings: StackSettings | None = None
         """The settings that the last plan includes."""
+        self.takeover: Takeover | None = None
 
     @property
     def _owner(self) -> Owner:
@@ -110,17 +114,30 @@ class CommitPlanner:
         """Return the steps. Raises one ClusterError that names all that is missing."""
         obstacles = self._obstacles(user, request)
         names = [str(network.get("Name", "")) for network in request.networks]
-        obstacles.local_networks = await find_local_networks(self._open_stream, self._state(), names, user)
+        local_networks = await find_local_networks(self._open_stream, self._state(), names, user)
         built = [section.names[0] for section in self._project.sections]
         logins = {} if self._follow.parent else self._settings.logins
+        predecessor = await self._predecessor(request, built)
+        obstacles.local_networks = predecessor.other_networks(local_networks)
         try:
+            predecessor.check(self._state(), self._follow.id)
+            state = predecessor.without(self._state())
             stack = deployment.checked_stack(
-                self._state(), user, request, logins, obstacles, built, self._build, self.labels.outcome
+                state,
+                user,
+                request,
+                logins,
+                obstacles,
+                built,
+                self._build,
+                (self.labels.outcome, predecessor),
             )
             survey = await inspect_sources(self._open_stream, self._state(), stack)
-            state = self._state()
+            survey = replace(survey, local_node=predecessor.node_id)
+            state = predecessor.without(self._state())
             self.stack_settings = stack.settings
             steps = deployment.plan(state, stack, seed, survey, self._admit)
+            steps, self.takeover = predecessor.review(state, stack, steps, self._admit)
             steps = await with_external_volumes(self._open_stream, state, stack, steps)
             return manual.annotated(state, stack.name, steps)
         except stacks.StackError as error:
@@ -130,6 +147,11 @@ class CommitPlanner:
             where = request.locations.get(f"{error.kind}/{error.name}")
             text = compose_terms.reworded(str(error))
             raise type(error.error)(f"{where}: {text}" if where else text) from None
+
+    async def _predecessor(self, request: Request, built: list[str]) -> Predecessor:
+        if not self._build.take_over:
+            return Predecessor()
+        return await find_project(self._open_stream, self._state(), self._follow.id, request.files, built)
 
     def _obstacles(self, user: User, request: Request) -> Obstacles:
         """Return what is known to be wrong before the specs are checked."""

@@ -79,7 +79,7 @@ class ReleaseDriver:
 
     async def _advance(self, release: Release) -> None:
         state = self._leader.state
-        if state.releases.get(release.id) is not release or release.awaits_data:
+        if state.releases.get(release.id) is not release or release.awaits_data or release.takeover:
             return
         if not release.steps:
             verdict = release_outcome.judge(self._leader.now(), state, release)

@@ -78,7 +78,9 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         log_driver=None if task.view.log_driver else disks.default_log_driver(state),
         may_complete=not task.one_off and completion.is_watched(service),
         rotate_logs=disks.rotates_logs(state),
-        awaited=service is not None and task.status.state < TaskState.RUNNING and is_awaited(state, service),
+        awaited=service is not None
+        and task.status.state < TaskState.RUNNING
+        and _must_open_port(state, service),
         expected_answers=_expected_answers(state, service, task),
         keeps_unhealthy=is_left_to_leader(state, service, task),
         may_migrate=may_migrate(state, service, task),
@@ -94,6 +96,11 @@ def _container_holders(state: ClusterState, task: Task) -> tuple[str, ...]:
     if task.in_place is None or task.status.state >= TaskState.STARTING:
         return ()
     return tuple(old.id for old in predecessors(state, task) if old.node_id == task.node_id)
+
+
+def _must_open_port(state: ClusterState, service: Service) -> bool:
+    """A new major version that refuses its files must never count as running, or they could not return."""
+    return is_awaited(state, service) or checkpoints.is_changing_major_version(service)
 
 
 def _desired_state(state: ClusterState, task: Task) -> TaskState:

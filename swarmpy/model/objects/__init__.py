@@ -107,6 +107,7 @@ from swarmpy.model.objects.stack_settings import (
     RouteSetting,
     StackSettings,
 )
+from swarmpy.model.objects.takeovers import AdoptedVolume, OldContainer, OldProject, Takeover, TakeoverPhase
 from swarmpy.model.objects.tasks import (
     ADOPTED,
     ADOPTED_LABEL,
@@ -157,6 +158,7 @@ __all__ = [
     "AcmeAccount",
     "Action",
     "Address",
+    "AdoptedVolume",
     "Alert",
     "AllocatedPort",
     "AnyObject",
@@ -213,6 +215,8 @@ __all__ = [
     "Notification",
     "NotificationLevel",
     "Object",
+    "OldContainer",
+    "OldProject",
     "OneOff",
     "OrderFailure",
     "Override",
@@ -264,6 +268,8 @@ __all__ = [
     "StoredFile",
     "StoredValue",
     "Subnet",
+    "Takeover",
+    "TakeoverPhase",
     "Task",
     "TaskHealth",
     "TaskStatus",
@@ -301,6 +307,7 @@ AnyObject = (
     | StackGrants
     | ComposeReading
     | Clone
+    | Takeover
     | Choices
     | StackSettings
     | Receiver

@@ -155,6 +155,8 @@ class Follow(Object, frozen=True, kw_only=True, tag="follow"):
     tag: str = ""
     """If it follows tags, the highest that a poll has found, even if that has been deleted since."""
     tag_commit: str = ""
+    take_over: bool = False
+    """Whether the next build takes over a Compose project. No later one does."""
     undeployed: tuple[Undeployed, ...] = ()
 
 
@@ -187,3 +189,4 @@ class Build(Object, frozen=True, kw_only=True, tag="build"):
     """Set if it only adds this service of the commit for `swarmpy run`. It has no number."""
     no_deps: bool = False
     """Whether that run neither adds nor awaits the service's dependencies."""
+    take_over: bool = False

@@ -72,6 +72,7 @@ class ForeignWriter(msgspec.Struct, frozen=True, order=True, gc=False):
     """A running container that is no task, and a volume or host path that it mounts writable."""
 
     source: str
+    """It is "" for a Compose project's container without any, so that the project is known to run."""
     container: str
     project: str = ""
     """Its Compose project, if it has one."""
@@ -79,7 +80,9 @@ class ForeignWriter(msgspec.Struct, frozen=True, order=True, gc=False):
 
 def bounded_writers(writers: Iterable[ForeignWriter]) -> tuple[ForeignWriter, ...]:
     """Return a report of bounded size, in printable text. Anonymous volumes are the first to be left out."""
-    kept = sorted(set(writers), key=lambda one: (is_anonymous(one.source), one))[:MAX_FOREIGN_WRITERS]
+    kept = sorted(set(writers), key=lambda one: (not one.source, is_anonymous(one.source), one))[
+        :MAX_FOREIGN_WRITERS
+    ]
     return tuple(ForeignWriter(*map(printable, msgspec.structs.astuple(one))) for one in kept)
 
 

@@ -6,6 +6,7 @@ from swarmpy.model.codec import StrictStruct
 from swarmpy.model.objects.base import Object
 from swarmpy.model.objects.git import StoredValue
 from swarmpy.model.objects.stack_settings import StackSettings
+from swarmpy.model.objects.takeovers import Takeover
 from swarmpy.model.objects.volumes import ImageVolume, VolumeRestore
 
 STANDALONE = "service:"
@@ -171,6 +172,8 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     """Whether that snapshot could not return all of the stack's data."""
     was_undone: bool = False
     """Whether a checkpoint has put back all data that it could have changed."""
+    takeover: Takeover | None = None
+    """The take-over with which it begins. Its steps wait for as long as this is set."""
 
     @property
     def is_standalone(self) -> bool:

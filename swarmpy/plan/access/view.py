@@ -158,6 +158,7 @@ SELECTORS: dict[str, Selector | None] = {
     "action": None,
     "snapshot": None,
     "snapshot-placement": None,
+    "takeover": None,
 }
 """By kind, the objects that a user sees who is limited to some stacks. A viewer of all stacks sees all of
 them. A kind with None, or without an entry, is for admins only, but a deployer gets a part of the snapshots.

@@ -39,6 +39,8 @@ def is_updating(service: Service) -> bool:
 
 def failure_action(state: ClusterState, service: Service) -> str:
     """Return the effective failure action of the service's updates. The spec alone does not tell."""
+    if checkpoints.is_changing_major_version(service) and not service.view.sets_failure_action:
+        return "rollback"
     has_route_default = not service.view.sets_failure_action and affects_routes(state, service)
     if has_route_default and not completion.rollback_repeats_work(state, service):
         return "rollback"

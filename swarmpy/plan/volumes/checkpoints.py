@@ -2,7 +2,9 @@
 
 from datetime import UTC, datetime
 
+from swarmpy.model import databases
 from swarmpy.model.ids import SHORT_ID_LENGTH
+from swarmpy.model.images import canonical_name
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Checkpoint, Service, Task
 from swarmpy.model.specs import SECOND, service_view
@@ -35,6 +37,19 @@ def changed_services(old: ClusterState, new: ClusterState) -> set[str]:
 def image_of(spec: str) -> str:
     """Return the image in a service's spec (JSON), which may be empty."""
     return service_view(spec or "{}").task_template.container.image
+
+
+def changes_major_version(old_spec: str, new_spec: str) -> bool:
+    """Return whether a known database gets another major version. If that fails, it returns by default."""
+    return (
+        databases.major_change(*(canonical_name(image_of(one)) for one in (old_spec, new_spec))) is not None
+    )
+
+
+def is_changing_major_version(service: Service) -> bool:
+    """Return whether an update to such a version is in progress."""
+    is_updating = service.update is not None and service.update.state == "updating"
+    return is_updating and changes_major_version(service.previous_spec, service.spec)
 
 
 def delays_start(state: ClusterState, task: Task) -> bool:

@@ -101,6 +101,11 @@ def recorded_data_of(state: ClusterState, services: Set[str]) -> dict[Key, set[s
     return {key: names for key, names in sorted(users.items()) if names & services}
 
 
+def taken_over(state: ClusterState) -> set[Key]:
+    """Return the data of the Compose projects that are being taken over. No task has used it yet."""
+    return {(name, one.node_id) for one in state.takeovers if one.precedes_release for name in one.data}
+
+
 def is_copied(entry: VolumeSnapshot) -> bool:
     """Return whether the snapshot before a release makes a local copy of the volume."""
     if entry.error or entry.method == FREEZE:

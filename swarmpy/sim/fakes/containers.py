@@ -51,6 +51,7 @@ class Behaviour:
     """Range of seconds from start until it listens, or None if it never does."""
     volumes: tuple[str, ...] = ()
     """The paths that the image declares with `VOLUME`."""
+    exposed_ports: tuple[int, ...] = ()
     port_delays: Mapping[int, float] = field(default_factory=dict)
     """Per-port overrides of `listen_delay`, in seconds, by TCP port."""
     statuses: tuple[tuple[float, int], ...] = ((0.0, 200),)
@@ -126,6 +127,7 @@ class Container:
     """Output lines, as (time, stream, line)."""
     volumes: Mapping[str, str] = field(default_factory=dict)
     """The names of the volumes that the Engine created for it, by path."""
+    exposed_ports: tuple[int, ...] = ()
     connections: int = 0
     """How many it has accepted from outside, where a scenario counts them."""
     start_time: float = 0.0
@@ -274,6 +276,7 @@ class Container:
             anonymous_volumes=tuple(self.volumes.items()),
             hostname=str(self.config.get("Hostname") or self.id[:12]),
             image=self.image,
+            exposed_ports=self.exposed_ports,
             written_volumes=self.written_volumes,
             devices=device_paths(self.config.get("HostConfig") or {}),
             options={name: dict(one) for name, one in sorted(self.networks.items()) if one},

@@ -28,6 +28,7 @@ from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
 from swarmpy.features.status.feature import Overview
+from swarmpy.features.takeover.feature import Takeovers
 from swarmpy.features.users.feature import Users
 from swarmpy.features.wireguard.feature import WireGuard
 from swarmpy.node.dependencies import Interface
@@ -60,6 +61,7 @@ from swarmpy.sim.fakes.history_records import SimRecords
 from swarmpy.sim.fakes.mounts import SimMounts
 from swarmpy.sim.fakes.oneoff import SimConsoles
 from swarmpy.sim.fakes.snapshots.restic import SimLiveVolumes, frozen_containers
+from swarmpy.sim.fakes.takeover import SimProjects
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
 from swarmpy.sim.fakes.volumes import SimBindSources, SimVolumes
 from swarmpy.sim.runtime.clock import SimEntropy
@@ -214,6 +216,7 @@ class SimDependencies:
             Snapshots(lambda: self.restic, lambda: self.live_volumes, None, lambda: machine.snapshot_files),
             DataRollback(lambda: self.restic),
             Clones(lambda: self.restic),
+            Takeovers(lambda: SimProjects(machine.dockerd, machine.volumes), lambda: self.restic),
             Replication(machine.replicas),
             Checkpoints(
                 lambda: checkpoint_ports(

@@ -237,6 +237,7 @@ class Dockerd(Hangable):
             if network not in self.networks:
                 raise EngineError(f"network {network} not found", missing=True)
         container = self.containers[key] = Container(key, name, labels, image, dict(config))
+        container.exposed_ports = self.behaviour(image).exposed_ports
         declared = {*(config.get("Volumes") or ()), *self.behaviour(image).volumes}
         paths = sorted(declared - {mount.get("Target") for mount in container.mounts})
         container.volumes = {path: sha256(f"{key}{path}".encode()).hexdigest() for path in paths}

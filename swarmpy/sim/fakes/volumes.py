@@ -168,7 +168,7 @@ class SimVolumes:
     async def foreign_writers(self, cluster_id: str) -> list[ForeignWriter]:
         """Return what the running containers that are no tasks of this cluster mount writable."""
         return [
-            ForeignWriter(mount["Source"], item.name)
+            ForeignWriter(mount["Source"], item.name, item.labels.get("com.docker.compose.project", ""))
             for item in self._dockerd.containers.values()
             if item.state == "running" and item.labels.get(CLUSTER_LABEL) != cluster_id
             for mount in item.mounts

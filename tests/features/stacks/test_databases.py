@@ -2,6 +2,7 @@
 
 import pytest
 
+from swarmpy.model.databases import major_change
 from tests.features.stacks.harness import StackHarness, file, service
 
 DATA = "/var/lib/postgresql/data"
@@ -56,3 +57,33 @@ def test_a_restart_names_its_variable(image, is_database):
     assert notes[:2] == ["", ""]
     assert ("PostgreSQL restarts for the change of SMTP_PORT, and" in notes[2]) == is_database
     assert "587" not in notes[2]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "change"),
+    [
+        ("postgres:16.4-alpine", "postgres:17", ("16", "17")),
+        ("postgres:16.4", "postgres:16.9-alpine", None),
+        ("postgres:9.5", "postgres:9.6", ("9.5", "9.6")),
+        ("postgres:16", "postgres:latest", None),
+        ("postgres:16", "pgvector/pgvector:0.8.0-pg16", None),
+        ("postgis/postgis:16-3.4", "postgis/postgis:17-3.4", ("16", "17")),
+        ("timescale/timescaledb:2.14.2-pg15", "timescale/timescaledb:latest-pg16", ("15", "16")),
+        ("mysql:8.0.40", "mysql:8.4", ("8.0", "8.4")),
+        ("mysql:8", "mysql:8.4", None),
+        ("localhost:5000/redis:7.2", "localhost:5000/redis:7.4", None),
+        ("mysql:8.0", "mariadb:11.4", None),
+        ("app:1", "app:2", None),
+    ],
+)
+def test_the_major_version_in_a_tag(old, new, change):
+    found = major_change(old, new)
+    assert (found and found[1:]) == change
+
+
+def test_a_new_major_version_is_named_once_with_its_recipe():
+    h = StackHarness()
+    first, changed, again = (warnings(h, {"Image": f"postgres:{tag}"}) for tag in ("16", "17", "17.1"))
+    assert "major version" not in first + again
+    assert "PostgreSQL changes from major version 16 to 17" in changed
+    assert "pg_dump" in changed

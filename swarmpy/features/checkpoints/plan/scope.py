@@ -10,7 +10,7 @@ from swarmpy.model.objects import Checkpoint, Service, Volume
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes import data
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
-from swarmpy.plan.volumes.checkpoints import image_of
+from swarmpy.plan.volumes.checkpoints import changes_major_version, image_of
 from swarmpy.plan.volumes.mounts import is_plain
 from swarmpy.state.cluster_state import ClusterState
 
@@ -21,8 +21,8 @@ def is_turned_off(service: Service) -> bool:
 
 
 def own_volumes(state: ClusterState, service: Service) -> list[Volume]:
-    """Return the volumes with data that only the one task of a routed service uses. They are on one node."""
-    if not service.view.routes or not has_one_replica(service):
+    """Return the volumes with data that only the one task of a service uses. They are on one node."""
+    if not has_one_replica(service):
         return []
     slots = [task.slot for task in state.tasks_of(service.id) if not task.is_canary]
     task = new_task(state.at, state, service, min(slots, default=1), origin="checkpoint")
@@ -44,6 +44,8 @@ def begin(now: int, state: ClusterState, service: Service, spec: str) -> Checkpo
     """Return a new checkpoint of data that belongs to `spec`, or None if the service needs none."""
     wanted = service.requested
     if is_turned_off(service) or image_of(wanted.spec) == image_of(spec):
+        return None
+    if not (wanted.view.routes or changes_major_version(spec, wanted.spec)):
         return None
     volumes = own_volumes(state, wanted)
     keys = {(item.name, item.node_id) for item in volumes}

@@ -27,6 +27,7 @@ from swarmpy.features.git.port import GitPorts
 from swarmpy.features.stacks.plan import reading
 from swarmpy.features.stacks.plan.label_routes import choice
 from swarmpy.features.stacks.plan.settings import deployment, stored
+from swarmpy.features.takeover.plan.proposal import node_of
 from swarmpy.model.commands import AnyCommand, FollowStack, RecordComposeReading, RequestPoll, UnfollowStack
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Build, BuildLimits, Follow, FollowSettings, GitRepository, StackSettings
@@ -60,6 +61,7 @@ class _Changes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     remove_routes: tuple[str, ...] = ()
     read_as_compose: bool = False
     label_routes: bool | None = None
+    take_over: bool = False
     plan: bool = False
     """It is no query parameter, because an older daemon would ignore that and deploy."""
 
@@ -68,7 +70,7 @@ class _Changes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         names = set(self.settings)
         if self.add_routes or self.remove_routes or self.label_routes is not None:
             names.add("routes")
-        if self.read_as_compose:
+        if self.read_as_compose or self.take_over:
             names.add("reading")
         return names
 
@@ -158,7 +160,7 @@ class FollowsApi:
                 commands = _commands(state, command, changes, given)
                 if changes.plan:
                     skip_default_line()
-                    build = Build(id="", stack=name, number=0, commit=commit)
+                    build = Build(id="", stack=name, number=0, commit=commit, take_over=changes.take_over)
                     plan = await plan_commit(self._context, self._ports(), state, commands, build)
                     return render.json_response(plan | {"url": repository.url, "branch": settings.branch})
                 await self._try_settings(state, old, repository, accepted, commit, given)
@@ -333,7 +335,10 @@ def _commands(
     """Return all that stores an accepted request, in order."""
     chosen = choice.of_flag(state, changes.label_routes)
     commands: list[AnyCommand] = [*choice.commands(state, command.stack, chosen)]
-    if changes.read_as_compose:
+    if changes.take_over:
+        node_of(state, command.stack)  # before the reading of a deployed stack changes
+        command = replace(command, take_over=True)
+    if changes.read_as_compose or changes.take_over:
         reading.check_gate(state)  # the leader may be of the previous release
         commands.append(RecordComposeReading(stack=command.stack, is_complete=True))
     if changes.add_routes or changes.remove_routes:
@@ -436,7 +441,7 @@ def _follow(state: ClusterState, follow: Follow) -> render.Json:
 
 
 def _build(state: ClusterState, build: Build) -> render.Json:
-    fields = ("number", "commit", "author", "subject", "state")
+    fields = ("number", "commit", "author", "subject", "state", "take_over")
     return {name: getattr(build, name) for name in fields} | {
         "reason": status.reason_of(state, build),
         "release": build.release or None,

@@ -11,7 +11,7 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 from swarmpy.client.outage import is_outage, outlast_outage
 from swarmpy.features.routes.cli import urls
-from swarmpy.features.stacks.cli import releases
+from swarmpy.features.stacks.cli import releases, takeover
 from swarmpy.features.stacks.cli.handlers import list_stack_objects, validate_stack_name
 from swarmpy.features.stacks.cli.report import indented, print_plan
 from swarmpy.features.stacks.cli.warning_log import WarningLog
@@ -117,6 +117,7 @@ def _changes(parsed: ParsedArgs) -> Json:
         "read_as_compose": parsed.get_bool("read-as-compose"),
         **({"plan": True} if parsed.get_bool("plan") else {}),
         **({"label_routes": parsed.get_bool("label-routes")} if parsed.has("label-routes") else {}),
+        **({"take_over": True} if parsed.get_bool("take-over") else {}),
         "settings": settings,
         "limits": {field: parsed.values[flag] for flag, field in _LIMITS.items() if parsed.has(flag)},
         **{field: parsed.get_list(flag) for flag, field in _ROUTES.items() if parsed.has(flag)},
@@ -196,9 +197,13 @@ def wait_for_build(client: Client, name: str, first: int) -> None:
                 _finish(client, name, build)
                 return
             if build["state"] == "failed":
+                advice = f"Push a fix, or try the same commit again with 'swarmpy stack follow {name}'."
+                if build.get("take_over"):
+                    advice = (
+                        f"Compose still serves. Try again with 'swarmpy stack follow --take-over {name}'."
+                    )
                 raise CommandError(
-                    f"commit {build['commit'][:7]} failed: {indented(build['reason'])}\n"
-                    f"Push a fix, or try the same commit again with 'swarmpy stack follow {name}'."
+                    f"commit {build['commit'][:7]} failed: {indented(build['reason'])}\n{advice}"
                 )
             cause = build["reason"]
         elif time.monotonic() - started > QUIET_WAIT:
@@ -242,7 +247,10 @@ def _finish(client: Client, name: str, build: Json) -> None:
 
     if release := build["release"]:
         with outages_first(client, [service["ID"] for service in read_services()]):
-            releases.wait_atomic(client, name, release, WarningLog(), quiet=False)
+            if build.get("take_over"):
+                takeover.wait(client, name, release, quiet=False)
+            else:
+                releases.wait_atomic(client, name, release, WarningLog(), quiet=False)
         _print_log_end(client, name, build)
     specs = (service["Spec"] for service in read_services())
     if routed := {spec["Name"] for spec in specs if spec["Labels"].get(ROUTES_LABEL)}:

@@ -3,6 +3,7 @@
 from swarmpy.cli.commands.common_flags import FORMAT
 from swarmpy.cli.parser.definitions import Command, Flag
 from swarmpy.cli.parser.values import BOOL, BYTES, DECIMAL, DURATION, LIST, STRING, STRINGS, UINT
+from swarmpy.features.stacks.cli.table import TAKE_OVER
 
 _HANDLERS = "swarmpy.features.git.cli.handlers"
 _FOLLOW_FLAGS = (
@@ -34,6 +35,7 @@ _FOLLOW_FLAGS = (
     Flag("registry-auth", LIST, "Store this machine's login for a registry, such as ghcr.io or docker.io"),
     Flag("route", LIST, "Store a route as SERVICE=ROUTE; it overrides the service's own, and needs no grant"),
     Flag("route-rm", LIST, "Remove the stored route with this HOST[/PATH]"),
+    TAKE_OVER,
     Flag("token-file", STRING, "Read the token for an HTTPS URL from a file"),
     Flag("webhook", BOOL, "Accept a webhook that starts a poll early, and print its URL and secret"),
 )

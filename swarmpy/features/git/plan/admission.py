@@ -72,7 +72,7 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
     if not old.branch:
         ledger.apply(reading.for_first_commit(state, old.id))
     if command.redeploy:
-        new = replace(new, redeploy=True)
+        new = replace(new, redeploy=True, take_over=command.take_over)
         _supersede(ledger, old.id)
     ledger.apply([Put(user, "stack followed"), Put(new, "stack followed")])
     if command.repeat_running:
@@ -151,7 +151,9 @@ def _unfollow(now: int, state: ClusterState, command: c.UnfollowStack) -> Admitt
         ledger.put(replace(last, user_id=""))
     kept = None
     if follow.settings:
-        kept = replace(follow, branch="", user_id="", error="", registry_error="", skipped={})
+        kept = replace(
+            follow, branch="", user_id="", error="", registry_error="", skipped={}, take_over=False
+        )
     return [*ledger.changes, *_forget(state, follow, kept)], c.Result(id=follow.id)
 
 
@@ -260,11 +262,11 @@ def _build_if_new(ledger: Ledger, follow: Follow, commit: str, digests: dict[str
     is_new = follow.redeploy or last is None or (last.head or last.commit) != commit
     if not is_new and not has_moved:
         return
-    build = _next_build(ledger.state, follow.id, commit)
+    build = replace(_next_build(ledger.state, follow.id, commit), take_over=follow.take_over)
     if not is_new:
         build = replace(build, for_images=True, digests=watched | digests)
     committed_at = ledger.now if follow.parent else 0
-    ledger.apply([Put(replace(follow, redeploy=False, committed_at=committed_at))])
+    ledger.apply([Put(replace(follow, redeploy=False, take_over=False, committed_at=committed_at))])
     _start(ledger, build)
 
 

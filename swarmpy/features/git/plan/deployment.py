@@ -15,6 +15,7 @@ from swarmpy.features.stacks.plan.deploy.model import File, FileKind, render_ste
 from swarmpy.features.stacks.plan.label_routes.choice import with_outcome
 from swarmpy.features.stacks.plan.label_routes.conversion import Outcome
 from swarmpy.features.stacks.plan.obstacles import Obstacles
+from swarmpy.features.stacks.plan.predecessor import Predecessor
 from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.model import step_report
 from swarmpy.model.errors import FailedPrecondition
@@ -41,6 +42,8 @@ class Request(msgspec.Struct, frozen=True, rename="pascal"):
     declared: frozenset[str] = frozenset()
     binds: dict[str, stacks.Bind] = msgspec.field(default_factory=dict)
     optional: dict[str, stacks.OptionalKeys] = msgspec.field(default_factory=dict)
+    files: tuple[str, ...] = ()
+    """The Compose files, relative to the project's folder."""
     variables: tuple[str, ...] = ()
     tag_variables: dict[str, str] = msgspec.field(default_factory=dict)
     """By service name, the variable that its image's tag comes from."""
@@ -152,13 +155,14 @@ def checked_stack(
     obstacles: Obstacles | None = None,
     built: Collection[str] = (),
     build: Build | None = None,
-    labels: Outcome | None = None,
+    from_compose: tuple[Outcome, Predecessor] | None = None,
 ) -> stacks.Stack:
     """Return the planner's input. What the files no longer have is pruned.
 
     Raises one StackError for all that is missing; see `access.prepare`.
     """
     name = user.stacks[0]
+    labels, predecessor = from_compose or (None, None)
     stack = stacks.Stack(
         name,
         tuple(compact_json(normalize_keys(NetworkSpec, item)) for item in request.networks),
@@ -192,6 +196,8 @@ def checked_stack(
     except stacks.StackError:
         obstacles.check()  # the loader's message for a missing service says more
         raise
+    if predecessor is not None:
+        stack = predecessor.adapted(state, stack)
     return access.prepare(state, user, stack, obstacles, built)
 
 

@@ -24,7 +24,7 @@ from swarmpy.plan.volumes.copies import is_replaceable
 from swarmpy.plan.volumes.data import classify
 from swarmpy.plan.volumes.mounts import is_local, record_of, task_volumes, user_of
 from swarmpy.plan.volumes.restores import is_restoring
-from swarmpy.plan.volumes.saved import Key, data_of, volume_entries
+from swarmpy.plan.volumes.saved import Key, data_of, taken_over, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 MISSING = "it is gone from its node, although a service needs it: restore it with 'swarmpy snapshot restore'"
@@ -81,7 +81,8 @@ def needing_command(state: ClusterState, node_id: str) -> set[str]:
 
 def bind_paths(state: ClusterState, settings: SnapshotSettings) -> dict[Key, bool]:
     """Return the bind sources to ask the nodes for, each with whether its size decides if it is stored."""
-    keys = (key for key in data_of(state, {one.name for one in state.services}) if is_path(key[0]))
+    data = (*data_of(state, {one.name for one in state.services}), *sorted(taken_over(state)))
+    keys = (key for key in data if is_path(key[0]))
     return {key: not matches(key[0], (*settings.include, *settings.exclude)) for key in keys}
 
 
@@ -129,7 +130,7 @@ def select(
     written = {key for key, found in mounted.items() if any(use.mount.holds_data for use in found)}
     replaced = run.keys if run and run.is_of_replaced_data else ()
     needed = _needed(state).union(replaced)
-    wanted = needed.union(uses.unrecorded(state, mounted))
+    wanted = needed.union(uses.unrecorded(state, mounted), taken_over(state))
     for node_id, listing in sorted(listings.items()):
         if isinstance(listing, str):
             known = {key: entry for key, entry in entries.items() if key[1] == node_id}

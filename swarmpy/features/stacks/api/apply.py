@@ -46,6 +46,8 @@ async def apply_as_release(
     encoded = stored.encode(stored.from_plan(rest))
     try:
         check_idle(planned_on, release.stack)  # or the steps would miss what that release changed next
+        if len(encoded) > stored.MAX_BYTES and release.takeover:
+            raise InvalidArgument("it is too large for a release, which a take-over needs: split it")
         if len(encoded) > stored.MAX_BYTES and release.atomic:
             raise InvalidArgument("it is too large for a release: split it, or deploy without --atomic")
         if len(encoded) > stored.MAX_BYTES and release.settings and release.settings.routes:
@@ -63,6 +65,8 @@ async def apply_as_release(
         now = max(state.at, context.clock.now())
         release = await with_route_check(control.open_stream, now, state, replace(release, steps=encoded))
         await context.submit(StartRelease(release=release, follows=follows))
+        if release.takeover:  # its steps come after a pull and a snapshot, which the client follows
+            return (await control.read_state()).releases[release.id].number
         release = await _wait_until_applied(context, release.id)
     except ClusterError as error:
         raise StackError("stack", release.stack, error) from None

@@ -1,6 +1,7 @@
 """`/swarmpy/v1/stacks`: validate and deploy all objects of a stack in one request."""
 
 import asyncio
+from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
 from typing import Annotated, Any, Literal
@@ -22,6 +23,7 @@ from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan import kept_images, port_ranges, ports, reading, temporary
 from swarmpy.features.stacks.plan.deploy.model import render_step
 from swarmpy.features.stacks.plan.label_routes import choice
+from swarmpy.features.stacks.plan.predecessor import Predecessor, project_nodes
 from swarmpy.features.stacks.plan.settings import defaults, deployment, stored
 from swarmpy.features.stacks.plan.settings.report import choice_items
 from swarmpy.features.stacks.streams import (
@@ -34,7 +36,7 @@ from swarmpy.features.stacks.streams import (
 from swarmpy.model.choices import LABEL_ROUTES
 from swarmpy.model.commands import ChooseOverride, CreateNetwork, RecordComposeReading
 from swarmpy.model.kinds import SERVICE
-from swarmpy.model.objects import OverrideChoice, Release
+from swarmpy.model.objects import OverrideChoice, Release, Takeover
 from swarmpy.model.specs import (
     NetworkSpec,
     ServiceSpec,
@@ -90,6 +92,8 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     """`KIND/NAME` to `FILE:LINE`, for an error that lists several objects."""
     builds: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_BUILDS)] = ()
     """The names of the images that the client has yet to build and push."""
+    files: tuple[str, ...] = ()
+    """The Compose files, relative to the project's folder."""
     is_incomplete: bool = False
     """Whether the client has found errors of its own, and only asks what else is missing."""
     read_as_compose: bool = False
@@ -146,7 +150,9 @@ class StacksApi:
         """Before a stack's images are built, report all that it lacks, and prepare the release."""
         params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
         try:
-            stack = await self._read_stack(request, params)
+            stack, predecessor = await self._read_stack(request, params)
+            if predecessor.node_id:  # only the plan tells what the tasks would mount
+                await self._plan(stack, predecessor)
         except stacks.StackError as error:
             return error_response(error, [])
         control = self._context.unfiltered_control()
@@ -160,10 +166,20 @@ class StacksApi:
         exposed = [view.name for view in views if view.ports and not state.service_named(view.name)]
         return render.json_response({"newly_exposed": exposed})
 
-    async def _read_stack(self, request: web.Request, params: _DeployBody) -> stacks.Stack:
+    async def _predecessor(self, name: str, _files: Collection[str], _builds: Collection[str]) -> Predecessor:
+        """Return what to do about a Compose project of the stack's name. Raises StackError."""
+        control = self._context.unfiltered_control()
+        await host_ports.state_without(control, lambda state: project_nodes(state, name))
+        return Predecessor()
+
+    async def _read_stack(
+        self, request: web.Request, params: _DeployBody
+    ) -> tuple[stacks.Stack, Predecessor]:
         """Return the stack with its settings, and as its user may deploy it. Raises StackError."""
         stack = _stack(request.match_info["name"], params)
+        predecessor = await self._predecessor(stack.name, params.files, params.builds)
         state = await self._context.unfiltered_control().read_state()
+        predecessor.check(state, stack.name)
         user = restricted_user()
         obstacles = Obstacles(stack.name, params.locations)
         obstacles.has_stand_ins = params.is_incomplete
@@ -194,39 +210,50 @@ class StacksApi:
             deployment.check_routes(state, stack, params.remove_routes)
         control = self._context.unfiltered_control()
         names = (network_view(text).name for text in stack.networks)
-        obstacles.local_networks = await find_local_networks(control.open_stream, state, names, user)
-        state = await host_ports.settled_state(control, [service_view(text) for text, _ in stack.services])
+        local_networks = await find_local_networks(control.open_stream, state, names, user)
+        obstacles.local_networks = predecessor.other_networks(local_networks)
+        if not predecessor.node_id:
+            state = await host_ports.settled_state(
+                control, [service_view(text) for text, _ in stack.services]
+            )
+        state = predecessor.without(state)
+        stack = predecessor.adapted(state, stack)
         if user is None:
             preflight.find(state, stack, obstacles)
             obstacles.check()
-            return stack
-        return access.prepare(state, user, stack, obstacles, params.builds)
+            return stack, predecessor
+        return access.prepare(state, user, stack, obstacles, params.builds), predecessor
+
+    async def _plan(
+        self, stack: stacks.Stack, predecessor: Predecessor
+    ) -> tuple[ClusterState, list[stacks.Step], Takeover | None]:
+        """Return the state that was planned on, the steps, and any take-over. Raises StackError."""
+        control = self._context.unfiltered_control()
+        survey = await inspect_sources(control.open_stream, await control.read_state(), stack)
+        survey = replace(survey, local_node=predecessor.node_id or self._context.local.view().node_id)
+        state = predecessor.without(await control.read_state())
+        admit = partial(admit_step, self._context.rules())
+        plan = partial(stacks.plan, state.at, state, seed=self._context.new_id(), survey=survey, admit=admit)
+        steps = plan(stack) if restricted_user() is None else access.checked_plan(state, stack, plan)
+        steps, takeover = predecessor.review(state, stack, steps, admit)
+        steps = await with_external_volumes(control.open_stream, state, stack, steps)
+        steps = await with_hidden_files(self._blobs, state, steps)
+        steps = await with_layer_databases(control.open_stream, state, steps)
+        for step in steps:
+            is_new = isinstance(step.command, CreateNetwork) and not step.differences  # not a recreated one
+            if is_new and step.name not in predecessor.networks:
+                await check_name_free(self._context, step.name)
+        return state, steps, takeover
 
     async def deploy(self, request: web.Request) -> web.Response:
         """Validate all objects, then apply them unless ?plan=true. An error identifies the failing object."""
         params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
         dry_run = body.strict_flag(request, "plan") or params.is_incomplete
-        try:
-            stack = await self._read_stack(request, params)
-        except stacks.StackError as error:
-            return error_response(error, [])
         number = None
-        control = self._context.unfiltered_control()
-        user = restricted_user()
-        survey = await inspect_sources(control.open_stream, await control.read_state(), stack)
-        survey = replace(survey, local_node=self._context.local.view().node_id)
-        state = await control.read_state()
         applied: list[stacks.Step] = []
-        admit = partial(admit_step, self._context.rules())
-        plan = partial(stacks.plan, state.at, state, seed=self._context.new_id(), survey=survey, admit=admit)
         try:
-            steps = plan(stack) if user is None else access.checked_plan(state, stack, plan)
-            steps = await with_external_volumes(control.open_stream, state, stack, steps)
-            steps = await with_hidden_files(self._blobs, state, steps)
-            steps = await with_layer_databases(control.open_stream, state, steps)
-            for step in steps:
-                if isinstance(step.command, CreateNetwork) and not step.differences:  # not a recreated one
-                    await check_name_free(self._context, step.name)
+            stack, predecessor = await self._read_stack(request, params)
+            state, steps, takeover = await self._plan(stack, predecessor)
             if dry_run:
                 skip_default_line()
             else:
@@ -235,7 +262,7 @@ class StacksApi:
                 await self._record_reading(stack.name, params)
                 for command in choice.commands(state, stack.name, stack.label_choice):
                     await self._context.submit(command)
-                number = await shielded(self._apply(state, stack, params, steps, applied))
+                number = await shielded(self._apply(state, stack, params, steps, applied, takeover))
                 await self._record_reading(stack.name, params)  # services created outside a release end it
                 await self._record_choice_of_run(state, stack.name, params)
         except stacks.StackError as error:
@@ -264,6 +291,7 @@ class StacksApi:
         params: _DeployBody,
         steps: list[stacks.Step],
         applied: list[stacks.Step],
+        takeover: Takeover | None,
     ) -> int | None:
         """Apply the steps, and return the number of their release if they make one.
 
@@ -287,7 +315,8 @@ class StacksApi:
             message=params.message,
             commit=params.commit,
             dirty=params.dirty,
-            atomic=params.atomic,
+            atomic=params.atomic and takeover is None,
+            takeover=takeover,
             variables=_variables(params),
             warnings=_warning_keys(state, params, steps),
             project=params.project if gate_is_open(state) else "",

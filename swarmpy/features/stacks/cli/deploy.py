@@ -35,6 +35,7 @@ from swarmpy.features.stacks.cli import (
     releases,
     report,
     single_run,
+    takeover,
     variables,
 )
 from swarmpy.features.stacks.cli.handlers import (
@@ -105,11 +106,21 @@ def deploy(parsed: ParsedArgs) -> int:
         unset = variables.missing(client, project, stack, record["variables"], parsed)
         for warning in variables.other_warnings(stack.warnings, unset):
             log.add(warning)
-        others = partial(deployer.other_obstacles, client, project, name, stack, _route_fields(parsed))
+        others = partial(
+            deployer.other_obstacles,
+            client,
+            project,
+            name,
+            stack,
+            _route_fields(parsed),
+            takeover.path(parsed),
+        )
         variables.check(unset, others, plan=parsed.get_bool("plan"))
         exposed = []
         if parsed.get_bool("build") and (is_deployer or not parsed.get_bool("plan")):
-            exposed = deployer.check(client, project, name, stack, _route_fields(parsed))
+            exposed = deployer.check(
+                client, project, name, stack, _route_fields(parsed), takeover.path(parsed)
+            )
         if branch := followed.by_stack(client).get(name, {}).get("branch"):
             log.add(
                 f"stack {name} follows {escape_control(branch)}, whose next commit replaces this deployment"
@@ -122,7 +133,9 @@ def deploy(parsed: ParsedArgs) -> int:
         report.print_outcome(name, steps)
         ids = [step["id"] for step in _deployed(steps)]
         with outages_first(client, ids):
-            if release and parsed.get_bool("atomic") and not parsed.get_bool("detach"):
+            if release and parsed.get_bool("take-over") and not parsed.get_bool("detach"):
+                takeover.wait(client, name, release, quiet=parsed.get_bool("quiet"))
+            elif release and parsed.get_bool("atomic") and not parsed.get_bool("detach"):
                 releases.wait_atomic(client, name, release, log, quiet=parsed.get_bool("quiet"))
             elif not parsed.get_bool("detach"):
                 _wait(client, name, release, steps, known, log, quiet=parsed.get_bool("quiet"))
@@ -207,7 +220,9 @@ def _load(
             deployer.name_images(client, project, name, builds=builds)
         stack = compose.convert(project, name, routed)
         if problems.errors and not project.run:
-            others = deployer.other_obstacles(client, project, name, stack, _route_fields(parsed))
+            others = deployer.other_obstacles(
+                client, project, name, stack, _route_fields(parsed), takeover.path(parsed)
+            )
             problems.errors.update(dict.fromkeys(others))
     return project, stack, record, is_deployer
 
@@ -244,17 +259,19 @@ def _submit(
     unchecked = _pin_unbuilt(own, stack.services, resolve, built, reused)
     request = _request(project, name, stack, auth, parsed) | {"Warnings": sorted(log.keys)}
     request["Override"] = loading.override_choice(parsed, record)
+    if parsed.get_bool("take-over"):
+        request["Builds"] = sorted(built)
     unchecked = _followed_tags(client, name, request, unchecked)
     if unchecked and parsed.get_bool("plan"):
         warn(f"Warning: {_describe_unchecked(unchecked)}")
     elif unchecked and parsed.get_bool("atomic"):
         raise CommandError(f"{_describe_unchecked(unchecked)}\nNothing was changed.")
     if built:
-        _push(own, name, stack, request, built, parsed)
+        _push(own, stack, request, built, parsed)
     known = read_conflicts(client, [item["ID"] for item in existing if publishes_ports(item["Spec"])])
     if parsed.get_bool("recreate") and not parsed.get_bool("plan"):
-        _announce_downtime(_send_deploy(client, name, stack, request, plan=True)[0])
-    steps, release = _send_deploy(client, name, stack, request, plan=parsed.get_bool("plan"))
+        _announce_downtime(_send_deploy(client, takeover.path(parsed), stack, request, plan=True)[0])
+    steps, release = _send_deploy(client, takeover.path(parsed), stack, request, plan=parsed.get_bool("plan"))
     report.print_warnings(stack, steps, log)
     _warn_of_paused_updates(existing, steps)
     if not parsed.get_bool("plan"):
@@ -338,7 +355,6 @@ def _pin_unbuilt(
 
 def _push(
     own: built_images.OwnBuilds,
-    name: str,
     stack: compose.Stack,
     request: dict[str, Any],
     built: built_images.Built,
@@ -348,7 +364,9 @@ def _push(
     client = own.client
     plan = parsed.get_bool("plan")
     if not plan:
-        _send_deploy(client, name, stack, request, plan=True)  # an invalid stack must not move names
+        _send_deploy(
+            client, takeover.path(parsed), stack, request, plan=True
+        )  # an invalid stack must not move names
         built_images.mark_pushed(stack.services, built)
     pins = built_images.push(client.host, built, quiet=parsed.get_bool("quiet"), dry_run=plan)
     own.record(stack.services, pins)
@@ -422,12 +440,12 @@ def _origin(project: compose.Project, parsed: ParsedArgs) -> dict[str, str | boo
 
 
 def _send_deploy(
-    client: Client, name: str, stack: compose.Stack, request: dict[str, Any], *, plan: bool
+    client: Client, path: str, stack: compose.Stack, request: dict[str, Any], *, plan: bool
 ) -> tuple[list[Step], int | None]:
     """Return the steps, followed by the objects that the file no longer has, and the release's number."""
     try:
         query = {"plan": "true"} if plan else None
-        reply = client.call("POST", f"/swarmpy/v1/stacks/{name}/deploy", request, query=query)
+        reply = client.call("POST", f"{path}/deploy", request, query=query)
     except ApiError as error:
         if "kind" not in error.details:
             raise

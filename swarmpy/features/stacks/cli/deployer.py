@@ -40,7 +40,12 @@ def name_images(client: Client, project: compose.Project, stack: str, *, builds:
 
 
 def check(
-    client: Client, project: compose.Project, name: str, stack: compose.Stack, fields: dict[str, Any]
+    client: Client,
+    project: compose.Project,
+    name: str,
+    stack: compose.Stack,
+    fields: dict[str, Any],
+    path: str,
 ) -> list[str]:
     """Before a build, raise CommandError for all that the stack lacks. The daemon prepares the release.
 
@@ -48,7 +53,7 @@ def check(
     """
     request = describe_stack(project, name, stack) | {"Builds": sorted(built_images.buildable(project, name))}
     try:
-        reply = client.call("POST", f"/swarmpy/v1/stacks/{name}/check", request | fields)
+        reply = client.call("POST", f"{path}/check", request | fields)
     except ApiError as error:
         if "kind" not in error.details:
             raise
@@ -57,13 +62,18 @@ def check(
 
 
 def other_obstacles(
-    client: Client, project: compose.Project, name: str, stack: compose.Stack, fields: dict[str, Any]
+    client: Client,
+    project: compose.Project,
+    name: str,
+    stack: compose.Stack,
+    fields: dict[str, Any],
+    path: str,
 ) -> list[str]:
     """Return what the daemon has against a stack that cannot be deployed anyway, as at most one text."""
     try:
         request = describe_stack(project, name, stack) | fields | {"IsIncomplete": True}
         request["Builds"] = sorted(built_images.buildable(project, name))
-        client.call("POST", f"/swarmpy/v1/stacks/{name}/check", request)
+        client.call("POST", f"{path}/check", request)
     except ApiError as error:
         if "kind" in error.details:
             return [report.describe_error(stack, error)]

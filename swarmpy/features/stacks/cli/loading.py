@@ -73,7 +73,7 @@ class Files:
         )
 
     def _reading(self, client: Client, history: History, deployed: dict[str, Any]) -> Reading:
-        if self._parsed.get_bool("read-as-compose"):
+        if self._parsed.get_bool("read-as-compose") or self._parsed.get_bool("take-over"):
             return Reading(deployed=deployed)
         stored = history.get("reading")
         keeps = history.get("keeps", "everything")

@@ -14,6 +14,8 @@ from swarmpy.model import step_report
 from swarmpy.model.warning_keys import about
 
 _ACTION_SYMBOLS = {"create": "+", "update": "~", "remove": "-"}
+_TAKEN_OVER = ("container", "path", "port", "volume")
+"""The kinds of the steps that describe a Compose project, and no object of the stack."""
 Step = dict[str, Any]
 
 
@@ -61,7 +63,8 @@ def print_plan(steps: list[Step], *, reveal: bool) -> None:
     """Print what would be done."""
     print_differences(steps, reveal=reveal)
     echo_lines(step_report.notes_of_unchanged(steps))
-    actions = [action for action, *_ in {(step["action"], step["name"], step["id"]) for step in steps}]
+    own = (step for step in steps if step["kind"] not in _TAKEN_OVER)
+    actions = [action for action, *_ in {(step["action"], step["name"], step["id"]) for step in own}]
     counts = ", ".join(f"{actions.count(action)} to {action}" for action in _ACTION_SYMBOLS)
     echo(f"Plan: {counts}, {actions.count('keep')} unchanged. Nothing was changed.")
 

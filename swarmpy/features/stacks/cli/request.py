@@ -25,6 +25,7 @@ def describe_stack(
             if kind != "network" or is_external(definition)
         ],
         "Binds": sources or binds.describe(project),
+        "Files": project.files,
         "Needed": stack.needed,
         "Locations": stack.locations,
         "Optional": stack.optional,

@@ -16,6 +16,7 @@ _FILE_FLAGS = (
     Flag("env-file", LIST, "Read variables for interpolation from this file instead of .env"),
     Flag("profile", LIST, "Enable the services of a profile"),
 )
+TAKE_OVER = Flag("take-over", BOOL, "Replace the running Compose project of this name, and keep its data")
 _MESSAGE = Flag("message", STRING, "Describe the release in the stack's history", short="m")
 _REVEAL = Flag("reveal", BOOL, "Show the old and new values, which may be passwords")
 _ROLLBACK_FLAGS = (
@@ -57,6 +58,7 @@ _DEPLOY_FLAGS = (
     _REVEAL,
     Flag("route", LIST, "Store a route as SERVICE=ROUTE; it replaces the service's own in every release"),
     Flag("route-rm", LIST, "Remove the route with this HOST[/PATH], and its settings"),
+    TAKE_OVER,
     Flag("with-registry-auth", BOOL, "Send registry authentication details to the nodes"),
 )
 _SKIP_INTERPOLATION = Flag("skip-interpolation", BOOL, "Merge the files without substituting variables")

@@ -6,6 +6,7 @@ Driver options can contain passwords, so no warning shows their values.
 from collections.abc import Iterator
 from itertools import chain, count, islice
 
+from swarmpy.model import project_mounts
 from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
@@ -165,11 +166,15 @@ def _conflicts_on_nodes(
     templated = any("{{" in volume.name for volume in _requested(new))
     slots = range(1, min(mode_of(new).replicas(new) or 1, MAX_SLOTS if templated else 1) + 1)
     found: dict[tuple[str, str], set[str]] = {}
+    # A file cannot define the volume of a project's folder, and a take-over binds that to the old folder.
+    folders = project_mounts.from_labels(new.view.task_template.container.labels).folders
     for node_id, volumes in existing.items():
         slot_keys = (node_id,) if mode_of(new).per_node else slots
         for slot in slot_keys:
             for name, wanted in task_volumes(state, _sample(state, new, slot), node_id, new).items():
-                difference = _difference(wanted, volumes[name]) if name in volumes else ""
+                difference = (
+                    _difference(wanted, volumes[name]) if name in volumes and name not in folders else ""
+                )
                 if difference and not definitions.is_due(state, node_id, volumes[name], wanted):
                     found.setdefault((name, difference), set()).add(node_id)
     return found

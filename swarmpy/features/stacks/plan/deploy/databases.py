@@ -1,11 +1,11 @@
-"""Warnings about databases: an open port, restarts, and changes that existing data ignores."""
+"""Warnings about databases: an open port, restarts, a major version, and changes that their data ignores."""
 
 import posixpath
 from collections.abc import Iterator
 
 from swarmpy.features.stacks.plan.deploy.model import Step
 from swarmpy.model import databases
-from swarmpy.model.images import repository_of
+from swarmpy.model.images import canonical_name, repository_of
 from swarmpy.model.specs import ContainerSpec, ServiceSpec
 
 _VARIABLE = "TaskTemplate.ContainerSpec.Env["
@@ -21,6 +21,8 @@ def warnings(old: ServiceSpec | None, new: ServiceSpec) -> Iterator[str]:
                 f"publishing port {port.target_port} opens {database} to anyone who can reach a node: "
                 "remove it from `ports` unless you mean that. Services reach each other by name"
             )
+    if old is not None:
+        yield from _major_version(old.task_template.container, container)
     if old is None or not data_sources(container) & data_sources(old.task_template.container):
         return
     before = _initial_settings(old.task_template.container)
@@ -32,6 +34,26 @@ def warnings(old: ServiceSpec | None, new: ServiceSpec) -> Iterator[str]:
         if any("PASSWORD" in name for name in changed):
             text += f", and then run 'swarmpy service confirm-password {new.name}'"
         yield text
+
+
+def _major_version(old: ContainerSpec, new: ContainerSpec) -> Iterator[str]:
+    """Say nothing if the new version gets other volumes, as in the recipe."""
+    change = databases.major_change(canonical_name(old.image), canonical_name(new.image))
+    before, after = ({one.source for one in spec.mounts if one.may_store_data} for spec in (old, new))
+    if change is None or (before and after and before.isdisjoint(after)):
+        return
+    text = f"{change.product} changes from major version {change.old} to {change.new}"
+    if change.product == "PostgreSQL":
+        yield (
+            f"{text}, which cannot open the old files: instead add a second service with version "
+            f"{change.new} and a new volume, stop the writers, copy the data with pg_dump and psql, and then "
+            "point the clients at it"
+        )
+    else:
+        yield (
+            f"{text}, which may refuse the files or convert them for good: check that {change.product} "
+            "supports this step. If not, add a second service with a new volume, and copy a dump into it"
+        )
 
 
 def restart_notes(spec: ServiceSpec, step: Step) -> Iterator[str]:

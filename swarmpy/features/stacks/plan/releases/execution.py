@@ -51,6 +51,9 @@ def start(ledger: Ledger, release: Release, admit: AdmitStep, follows: int | Non
         raise FailedPrecondition(
             f"stack {release.stack} has changed meanwhile: see 'swarmpy stack history {release.stack}'"
         )
+    if release.takeover is not None:
+        begin = c.BeginTakeover(takeover=replace(release.takeover, release_id=release.id))
+        ledger.apply(admit(ledger.now, ledger.state, begin, None)[0])
     release = replace(ledger.with_earlier_failures(release), number=number + 1, applied_at=ledger.now)
     apply_steps(ledger, undo.with_snapshot(ledger.now, ledger.state, release), admit, at_least=0)
 
@@ -73,7 +76,7 @@ def advance(ledger: Ledger, release: Release, admit: AdmitStep) -> None:
 
 def apply_steps(ledger: Ledger, release: Release, admit: AdmitStep, *, at_least: int) -> None:
     """Apply as many steps as can be applied now. Raises ClusterError."""
-    if release.awaits_data:
+    if release.awaits_data or release.takeover:
         if release.id not in ledger.state.releases:
             ledger.put(release)
         return

@@ -1,0 +1,1 @@
+"""`swarmpy stack hand-back`."""

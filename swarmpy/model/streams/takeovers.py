@@ -1,0 +1,82 @@
+"""The calls with which a manager inspects a node's Compose project, and stops or starts it."""
+
+from typing import Annotated, Literal
+
+import msgspec
+
+from swarmpy.model.calls import Done, NodeCall
+from swarmpy.model.objects import OldProject
+
+MAX_CONTAINERS = 200
+MAX_FOLDER_FILES = 300
+
+
+class FoundMount(msgspec.Struct, frozen=True, kw_only=True):
+    """A container's mount of a volume, by name, or of a path."""
+
+    source: str
+    target: str
+    is_writable: bool = True
+    subpath: str = ""
+    folder: str = ""
+    """The path to which the volume is bound, if any."""
+
+
+class Details(msgspec.Struct, frozen=True, kw_only=True):
+    """What a stack is compared with. Its values may be secrets, so it is never stored."""
+
+    number: int = 1
+    compose_files: tuple[str, ...] = ()
+    """Relative to the project's folder."""
+    env: dict[str, str] = {}
+    image_env: dict[str, str] = {}
+    mounts: tuple[FoundMount, ...] = ()
+    ports: tuple[tuple[int, str], ...] = ()
+    """Each published port, with its protocol."""
+    image: str = ""
+    digest: str = ""
+    """The digest that the registry of `image` gave for what the container runs, if that is known."""
+    has_current_image: bool = True
+    """Whether `image` still names, on this node, what the container runs."""
+    databases: tuple[str, ...] = ()
+    """The SQLite databases that it has written outside its mounts."""
+
+
+class Neighbour(msgspec.Struct, frozen=True, kw_only=True):
+    """A container that is no task and no service of the project. One of `docker compose run` is one."""
+
+    name: str
+    project: str = ""
+    ports: tuple[int, ...] = ()
+    networks: tuple[str, ...] = ()
+    """Those that it shares with the project's containers."""
+
+
+class Found(msgspec.Struct, frozen=True, kw_only=True):
+    """A project on a node. `details` is by container ID."""
+
+    project: OldProject
+    details: Annotated[dict[str, Details], msgspec.Meta(max_length=MAX_CONTAINERS)] = {}
+    neighbours: tuple[Neighbour, ...] = ()
+    contents: dict[str, dict[str, str]] = {}
+    """For each small writable source in the project's folder, its files' SHA-256 by relative path."""
+
+
+class Query(msgspec.Struct, frozen=True):
+    """Selects a project by name."""
+
+    project: str
+
+
+class Step(msgspec.Struct, frozen=True, kw_only=True):
+    """Each action may be repeated. `bind` creates the volumes `folders`, and `expire` removes containers."""
+
+    action: Literal["bind", "stop", "start", "expire"]
+    release_id: str
+    project: OldProject
+    folders: dict[str, str] = {}
+
+
+INSPECT = NodeCall("takeover.inspect", Query, Found, timeout=120.0)
+STEP = NodeCall("takeover.step", Step, Done, timeout=None)
+"""Until the node replies, it sends `{}`."""

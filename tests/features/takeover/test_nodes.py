@@ -1,0 +1,164 @@
+"""Take-overs through the real CLI, on whole nodes in virtual time."""
+
+import asyncio
+import re
+
+import pytest
+
+from swarmpy.features.snapshots.port.restic import ResticError
+from swarmpy.features.takeover.plan import phases
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.releases import history
+from swarmpy.sim.faults.base import take_down
+from swarmpy.sim.workloads.owner import DEPLOYER
+from tests.features.clones.scripted import run
+from tests.features.takeover.project import FILE, SERVING, STOPPED, UPLOADS, Project, changed
+from tests.sim.selection import sample
+
+BEFORE = (b"rows", b"files")
+NEVER_READY = changed(web={"image": "misconfigured:2"})
+
+
+async def running(site):
+    project = Project(site)
+    await asyncio.sleep(3)
+    return project
+
+
+def test_a_project_is_refused_then_taken_over_and_its_containers_expire(monkeypatch):
+    monkeypatch.setattr(phases, "LIFETIME", 60 * SECOND)
+
+    async def script(site):
+        project = await running(site)
+        assert "--take-over" in await site.deploy("shop", FILE, code=1)
+        plan = await site.deploy("shop", FILE, "--take-over --plan")
+        assert "volume shop_data: its data stays in place, for shop_db at /data" in plan
+        assert (project.old(), project.takeover) == (SERVING, None)
+
+        assert "the site was down for" in await site.deploy("shop", FILE, "--take-over")
+        assert project.events == ["stop shop-web-1", "stop shop-db-1", "start shop_db", "start shop_web"]
+        assert (project.old(), project.data()) == (STOPPED, (b"rows migrated", b"files migrated"))
+        assert "is deployed already" in await site.deploy("shop", FILE, "--take-over", code=1)
+        await site.until(lambda: project.takeover is None)
+        assert (project.old(), project.data()) == ({}, (b"rows migrated", b"files migrated"))
+
+    run(script)
+
+
+def test_one_refusal_names_each_difference_and_no_value():
+    async def script(site):
+        project = await running(site)
+        project.add("worker", "app:1", {})
+        db = {"volumes": ["other:/data"], "environment": {"KEY": "secret", "NEW": "secret"}}
+        web = {"deploy": {"placement": {"constraints": ["node.role==manager"]}}}
+        file = changed(db=db, web=web) | {"volumes": {"other": None}}
+        refusal = await site.deploy("shop", file, "--take-over", code=1)
+        for text in (
+            "KEY, NEW would differ from container shop-db-1",
+            "has volume shop_data at /data, and the service would have volume shop_other",
+            "its data is on node w1, where it would not run",
+            "the stack has no service worker",
+        ):
+            assert text in refusal
+        assert not re.search("secret|hidden", refusal)
+        await site.create_deployer()
+        assert "admin" in await site.deploy("acme", FILE, "--take-over", code=1, user=DEPLOYER)
+        assert "name the stack as its project (shop)" in await site.deploy(
+            "store", FILE, "--take-over", code=1
+        )
+        assert (project.old(), project.takeover, list(site.state.services)) == (SERVING, None, [])
+
+    run(script)
+
+
+def test_a_release_that_no_client_reached_is_undone_with_its_data():
+    async def script(site):
+        project = await running(site)
+        output = await site.deploy("shop", NEVER_READY, "--take-over", code=1)
+        assert "Compose runs project shop as before" in output
+        assert project.events[-2:] == ["start shop-db-1", "start shop-web-1"]
+        assert (project.old(), project.data(), list(site.state.services)) == (SERVING, BEFORE, [])
+        assert project.takeover.replaced in site.state.snapshots
+        await site.deploy("shop", FILE, "--take-over")
+        assert project.data() == (b"rows migrated", b"files migrated")
+
+    run(script)
+
+
+@pytest.mark.parametrize("flag", ["", "--data"])
+def test_after_traffic_the_data_stays_until_the_printed_command(flag):
+    async def script(site):
+        project = await running(site)
+        output = await site.deploy("shop", changed(worker={"image": "crash:1"}), "--take-over", code=1)
+        assert (project.old(), project.data()) == (STOPPED, (b"rows migrated", b"files migrated"))
+        assert "Take-over failed" in await site.cli("status", code=1)
+        [command] = re.findall(rf"swarmpy stack hand-back {flag} ?shop", output)
+        await site.cli(command)
+        assert (project.old(), list(site.state.services)) == (SERVING, [])
+        assert (project.data() == BEFORE) == bool(flag)
+        assert not history.releases_of(site.state, "shop")
+
+    run(script)
+
+
+@pytest.mark.parametrize("cause", ["image", "repository"])
+def test_nothing_stops_unless_the_images_and_a_snapshot_can_be_had(cause, monkeypatch):
+    async def refuse(*_, **__):
+        raise ResticError("connection refused")
+
+    async def script(site):
+        project = await running(site)
+        if cause == "repository":
+            monkeypatch.setattr(type(site.sim.restic), "snapshots", refuse)
+        file = changed(web={"image": "missing:2"}) if cause == "image" else FILE
+        assert "were not stopped" in await site.deploy("shop", file, "--take-over", code=1)
+        assert (project.old(), project.events) == (SERVING, [])
+
+    run(script)
+
+
+def test_without_snapshots_no_old_container_starts_on_migrated_data():
+    async def script(site):
+        project = await running(site)
+        await site.cli("snapshot configure --disable")
+        output = await site.deploy("shop", NEVER_READY, "--take-over", code=1)
+        assert f"because no snapshot has {UPLOADS}, shop_data" in output
+        assert ("--data" in output, project.old()) == (False, STOPPED)
+
+    run(script)
+
+
+PHASES = ("preparing", "stopping", "saving", "trial", "returning", "restarting")
+CASES = [
+    (phase, victim, fails) for phase in PHASES for victim in ("leader", "node") for fails in (True, False)
+]
+
+
+@pytest.mark.parametrize(
+    ("phase", "victim", "fails"),
+    sample(
+        [case for case in CASES if case[2] or case[0] not in ("returning", "restarting")],
+        ("stopping", "leader", False),
+        ("returning", "leader", True),
+    ),
+)
+def test_exactly_one_of_the_two_runs_after_a_crash(phase, victim, fails):
+    async def script(site):
+        project = await running(site)
+        command = asyncio.create_task(site.deploy("shop", NEVER_READY if fails else FILE, "--take-over -d"))
+        while project.takeover is None or PHASES.index(project.takeover.phase) < PHASES.index(phase):
+            await asyncio.sleep(0.005)
+        command.cancel()
+        leader = next(one for one in site.sim.running if one.is_leader())
+        start = take_down(leader if victim == "leader" else project.machine, power=victim == "leader")
+        await asyncio.sleep(8)
+        start()
+        await site.until(lambda: project.takeover.has_ended)
+        if project.takeover.phase == "returned":
+            assert (project.old(), project.data(), list(site.state.services)) == (SERVING, BEFORE, [])
+        else:
+            assert (fails, project.takeover.phase, project.old()) == (False, "done", STOPPED)
+            assert len(site.containers("shop", "db")) == len(site.containers("shop", "web")) == 1
+            assert project.data() == (b"rows migrated", b"files migrated")
+
+    run(script, managers=3)
