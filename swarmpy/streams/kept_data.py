@@ -8,6 +8,8 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, Protocol
 
+from msgspec.structs import replace
+
 from swarmpy.model.choices import OPTIONAL_SNAPSHOT
 from swarmpy.model.commands import AnyCommand, Result, StartSnapshot
 from swarmpy.model.errors import ClusterError, FailedPrecondition
@@ -103,6 +105,23 @@ async def keep(
     return Kept(notes, errors, [*warnings, *lines], volumes, unread, key)
 
 
+async def keep_held(control: Control, open_stream: OpenStream, scope: SnapshotScope) -> Kept:
+    """Keep the data of held volumes that is about to be replaced. With snapshots turned off, their nodes
+    keep it. Raises ClusterError.
+    """
+    state = await control.read_state()
+    if _takes_snapshots(state):
+        return await keep(control, scope)
+    keys = await keep_on_nodes(state, open_stream, scope.volumes, state.at, "snapshots are off")
+    if not keys:
+        return Kept()
+    key = derive_id("replaced", state.version, *keys[0])
+    run = Snapshot(id=key, scope=replace(scope, volumes=tuple(keys)), copy=state.at)
+    await control.submit(StartSnapshot(snapshot=run))
+    volumes = [VolumeSnapshot(name=name, node_id=node_id, local=True) for name, node_id in keys]
+    return Kept(way_back(state, key, keys), volumes=volumes, id=key)
+
+
 async def keep_volumes(
     control: Control,
     open_stream: OpenStream,
@@ -113,13 +132,20 @@ async def keep_volumes(
     """Take a snapshot of those of the node's volumes that have data. Raises ClusterError."""
     if not _takes_snapshots(await control.read_state()):
         return Kept()
+    keys = await with_data(open_stream, node, names, reason)
+    return await keep(control, SnapshotScope(reason=reason, volumes=keys)) if keys else Kept()
+
+
+async def with_data(
+    open_stream: OpenStream, node: Node, names: tuple[str, ...], reason: Literal["replaced", "removed"]
+) -> tuple[Key, ...]:
+    """Return those of the node's volumes whose data is about to be lost. Raises ClusterError."""
     volumes = tuple(name for name in names if not is_path(name))
     found = await find_volumes(open_stream, node, survey=volumes) if volumes else []
     filled = [one.name for one in found if one.on_disk and not one.empty]
     if reason == "replaced":  # the removal of a bound volume leaves its folder
         filled += (one.name for one in found if bound_path(one.options))
-    keys = tuple((name, node.id) for name in names if is_path(name) or name in filled)
-    return await keep(control, SnapshotScope(reason=reason, volumes=keys)) if keys else Kept()
+    return tuple((name, node.id) for name in names if is_path(name) or name in filled)
 
 
 async def keep_on_nodes(
@@ -127,7 +153,7 @@ async def keep_on_nodes(
 ) -> list[Key]:
     """Have the nodes copy the held volumes, which `cause` keeps from being stored, and return those copied.
 
-    `local_copies.holds` must have the copies' `number`. Raises FailedPrecondition.
+    Record a snapshot with the copies' `number` before the holds end. Raises FailedPrecondition.
     """
     copied: list[Key] = []
     try:

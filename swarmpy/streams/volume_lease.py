@@ -12,14 +12,14 @@ from swarmpy.model.commands import HoldVolume, ReleaseVolume
 from swarmpy.model.conditions import DISK_FAILURE
 from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.limits import SICK_NODE_TIMEOUT
-from swarmpy.model.objects import Node
+from swarmpy.model.objects import Node, SnapshotScope
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import is_quiesced
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream
-from swarmpy.streams.kept_data import Control, Kept, keep_volumes
+from swarmpy.streams.kept_data import Control, Kept, keep_held, with_data
 
 logger = logging.getLogger(__name__)
 
@@ -71,10 +71,13 @@ class Lease:
     async def keep_replaced(self, open_stream: OpenStream, node: Node, skipped: Container[str] = ()) -> Kept:
         """Take a snapshot of the node's held volumes, whose data is about to be replaced.
 
-        It has every write, because no task has run since. Raises ClusterError if the data was not stored.
+        It has every write, because no task has run since. Raises ClusterError if the data was not kept.
         """
         names = tuple(name for name in self._names if name not in skipped)
-        kept = await keep_volumes(self._control, open_stream, node, names, "replaced")
+        scope = SnapshotScope(
+            reason="replaced", volumes=await with_data(open_stream, node, names, "replaced")
+        )
+        kept = await keep_held(self._control, open_stream, scope) if scope.volumes else Kept()
         if kept.errors:
             raise FailedPrecondition(
                 f"{kept.warnings[-1]}. Its data was not replaced: use --no-snapshot to replace it for good"

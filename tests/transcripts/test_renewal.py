@@ -49,6 +49,18 @@ def test_nothing_is_emptied_without_a_snapshot(tmp_path):
     run(tmp_path, script)
 
 
+def test_with_snapshots_turned_off_the_node_keeps_the_data(tmp_path):
+    async def script(terminal):
+        await terminal.type("swarmpy snapshot configure --disable")
+        await deploy(terminal, "web:1")
+        [command] = re.findall(r"back: (swarmpy .*)", await terminal.type(RENEW))
+        assert starts(terminal) == (1, 2)
+        await terminal.type(command)
+        assert starts(terminal) == (2, 3)
+
+    run(tmp_path, script)
+
+
 @pytest.mark.parametrize("emptied", [0, 1])
 def test_interrupted_renewal_empties_all_volumes_or_none(tmp_path, monkeypatch, emptied):
     """The daemon dies when the node is about to empty the first volume, or the second."""

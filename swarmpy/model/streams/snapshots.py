@@ -41,6 +41,10 @@ class CopyRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The inode number of the data that the restore replaces."""
 
 
+ANY_ASIDE = -1
+"""In `Holds`, the number that stands for all of a volume's copies that were set aside."""
+
+
 class Holds(msgspec.Struct, frozen=True, kw_only=True):
     """The copies that a node must keep, by volume and number, in the cluster state of the time `at`."""
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from swarmpy.model.objects import Checkpoint, Snapshot, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.model.specs import SECOND
-from swarmpy.model.streams.snapshots import Holds
+from swarmpy.model.streams.snapshots import ANY_ASIDE, Holds
 from swarmpy.plan.releases import data
 from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import Key
@@ -55,9 +55,6 @@ def _of_checkpoint(checkpoint: Checkpoint) -> Iterator[Hold]:
 
 def _of_restores(state: ClusterState) -> Iterator[Hold]:
     restores = [((one.name, one.node_id), one.restore) for one in state.restoring_volumes()]
-    for key, restore in restores:
-        if restore is not None and restore.overwrite and restore.phase != "failed":
-            yield Hold(key, restore.since, is_in_use=True)  # of the data that it replaces
     for release in state.releases:
         if release.data and release.awaits_data:
             restores += [((one.name, one.target), one) for one in release.data.volumes]
@@ -77,6 +74,8 @@ def holds(state: ClusterState) -> Iterator[Hold]:
     for checkpoint in state.checkpoints:
         yield from _of_checkpoint(checkpoint)
     yield from _of_restores(state)
+    for volume in state.held_volumes():  # its holder may be setting a copy aside
+        yield Hold((volume.name, volume.node_id), ANY_ASIDE, is_in_use=True)
 
 
 def on_node(state: ClusterState, node_id: str, run: Snapshot | None = None) -> Holds:

@@ -19,7 +19,7 @@ from swarmpy.features.snapshots.agent import holds
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.streams.checkpoints import Step
-from swarmpy.model.streams.snapshots import Holds
+from swarmpy.model.streams.snapshots import ANY_ASIDE, Holds
 from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
 from swarmpy.sim.fakes import checkpoints as fakes
 from swarmpy.sim.fakes.snapshots import restic as snapshot_fakes
@@ -197,6 +197,7 @@ async def test_a_copy_that_a_snapshot_has_not_stored_is_set_aside_for_as_long_as
     assert await node.run("restore") == ""
     assert (node.read(), await node.aside(4), await node.aside()) == ({b"end"}, {b"old"}, {b"new"})
     volume, _ = await node.find()
+    await holds.sweep(node.live, volume, Holds(at=9, copies=((volume.name, ANY_ASIDE),)))
     for held, left in ((replace(unstored, at=6), [4, 7]), (unstored, [4]), (Holds(at=9), [])):
         await holds.sweep(node.live, volume, held)
         assert await node.live.asides(volume) == left

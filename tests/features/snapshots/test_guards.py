@@ -575,3 +575,29 @@ def test_a_release_keeps_an_imported_volume_that_no_task_has_used_yet(shop):
         assert [shop.restic.files[one.restic_id] for one in snapshot.volumes] == [b"rows"]
 
     run(shop, scenario)
+
+
+async def by_move(shop):
+    await shop.submit(c.RemoveService(service=derive_id("shop_db")))
+    await asyncio.sleep(15)
+    shop.box("w2").volumes.content["data"] = b"other data"
+    await shop.spawn(
+        shop.operations(VolumeMoves).move("data", shop.nodes["w2"], shop.nodes["w1"], overwrite=True)
+    )
+    return [event.get("message", "") for event in shop.events]
+
+
+@pytest.mark.parametrize("command", [by_import, by_move])
+def test_with_snapshots_turned_off_the_node_keeps_what_a_command_replaces(shop, command):
+    async def scenario():
+        await shop.submit(c.ConfigureSnapshots(settings=None))
+        before = shop.data
+        lines = await command(shop)
+        assert not shop.data.startswith(before)
+        await asyncio.sleep(120)
+        (snapshot,) = await shop.scoped()
+        ((key, node, _),) = (found.groups() for found in map(PRINTED.search, lines) if found)
+        assert (key, node) == (snapshot.id[:12], "w1")
+        assert shop.restic.directories[f"/w1/data@{snapshot.copy}"].startswith(before)
+
+    run(shop, scenario)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
-from swarmpy.model.streams.snapshots import CopyRecord, Holds
+from swarmpy.model.streams.snapshots import ANY_ASIDE, CopyRecord, Holds
 from swarmpy.model.streams.volumes import LocalVolume
 
 MAX_PASS_TIME = 3600.0
@@ -38,6 +38,8 @@ async def find(live: LiveVolumes, volume: LocalVolume, number: int) -> LocalVolu
 
 async def sweep(live: LiveVolumes, volume: LocalVolume, holds: Holds) -> None:
     """Remove the volume's copies that were set aside, and that are no longer held."""
+    if (volume.name, ANY_ASIDE) in holds.copies:
+        return
     for number in await live.asides(volume):
         if holds.has_ended(volume.name, CopyRecord(number=number, state="complete")):
             await live.forget_record(replace(volume, aside=number))

@@ -28,7 +28,7 @@ from swarmpy.plan.volume_lifecycle.renewal import volumes_to_renew
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.kept_data import Kept, keep
+from swarmpy.streams.kept_data import Kept, keep_held
 from swarmpy.streams.volume_copy import find_volumes, open_import
 from swarmpy.streams.volume_lease import Lease
 
@@ -58,10 +58,6 @@ class RenewalApi:
                     check_volume(state, user, volume.name)
             require_gate(state, "renewals of volumes")
             needed = {(volume.name, volume.node_id) for volume, mount in found if mount.holds_data}
-            if needed and not (state.cluster and state.cluster.snapshots):
-                raise FailedPrecondition(
-                    f"snapshots are off, so volume {min(needed)[0]} could not be had back: {_BY_HAND}"
-                )
             await audit(request, service=seen.name)
             stack = history.stack_of(seen)
             if len(needed) < 2 or history.latest(state, stack) is None:
@@ -90,7 +86,7 @@ class RenewalApi:
                     check_access(found, idle=True)
                     if not found.empty:
                         filled.add((found.name, node_id))
-            kept = await keep(control, scope) if scope.volumes else Kept()
+            kept = await keep_held(control, control.open_stream, scope) if scope.volumes else Kept()
             if lacking := filled.intersection(scope.volumes) - {
                 (one.name, one.node_id) for one in kept.volumes
             }:

@@ -6,21 +6,19 @@ wait until the restore ends, so the snapshot of the replaced data stays complete
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.leader.restore_source import staged
-from swarmpy.features.snapshots.plan import restore_planner, uploads
-from swarmpy.features.snapshots.plan.schedule import settings_of
+from swarmpy.features.snapshots.plan import restore_planner
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.snapshots.streams.nodes import has_data
 from swarmpy.manager.leader_loop import LeaderContext
-from swarmpy.model.commands import AdvanceRestores, ReportRestore, StartSnapshot
+from swarmpy.model.commands import AdvanceRestores, ReportRestore
 from swarmpy.model.errors import AlreadyExists, ClusterError, Unavailable
-from swarmpy.model.ids import derive_id
-from swarmpy.model.objects import Node, RestorePhase, SnapshotScope, Volume
+from swarmpy.model.objects import Node, RestorePhase, Volume
 from swarmpy.model.specs import SECOND
 from swarmpy.model.storage import bound_path
 from swarmpy.model.streams import volumes as vs
@@ -30,10 +28,8 @@ from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.restores import restore_of
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams import old_copies
-from swarmpy.streams.kept_data import keep_on_nodes
 from swarmpy.streams.replacement import Part, Replacement
 from swarmpy.streams.task_group import TaskGroup
-from swarmpy.streams.volume_lease import Lease
 
 logger = logging.getLogger(__name__)
 
@@ -110,23 +106,6 @@ class _Attempt(Replacement):
     async def _report(self, size: int) -> None:
         if (self.status.phase, self.status.copied) != ("copying", size):
             await self._enter("copying", copied=size)
-
-    async def _keep(self, parts: Sequence[Part], leases: Mapping[str, Lease]) -> None:
-        """With snapshots turned off, the node keeps the present data."""
-        (part,) = parts
-        state = self._leader.state
-        if part.is_old_copy or settings_of(state) is not None:
-            await super()._keep(parts, leases)
-            return
-        source = bound_path(self._volume.options) or part.name
-        if not await has_data(self._open_stream, part.node, source):
-            return
-        number = restore_of(state.volumes.get(self._volume.id) or self._volume).since
-        if keys := await keep_on_nodes(state, self._open_stream, [part.key], number, "snapshots are off"):
-            scope = SnapshotScope(reason="replaced", volumes=tuple(keys))
-            key = derive_id(self.status.id, part.name, "replaced")
-            run = uploads.of_copies(state, key, scope, number, self._leader.clock.now())
-            await self._leader.submit(StartSnapshot(snapshot=run))
 
     async def _store_written(self) -> None:
         await self._enter("committing")

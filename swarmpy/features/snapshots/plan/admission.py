@@ -120,8 +120,9 @@ def _admit_start(now: int, state: ClusterState, command: c.StartSnapshot) -> Adm
     A request never joins a running one, which has older data than the caller expects.
     """
     snapshot = command.snapshot
-    if snapshot.local_keys:
-        return [Put(snapshot, "replaced data stays on its node")], c.Result(id=snapshot.id)
+    if snapshot.copy and snapshot.scope:
+        run = uploads.of_copies(state, snapshot.id, snapshot.scope, snapshot.copy, now)
+        return [Put(run, "replaced data stays on its node")], c.Result(id=run.id)
     if (settings := settings_of(state)) is None:
         raise FailedPrecondition(NOT_CONFIGURED)
     if settings.suspended and not snapshot.verify and not snapshot.precedes_release:
