@@ -43,7 +43,7 @@ def _of_snapshot(state: ClusterState, run: Snapshot) -> Iterator[Hold]:
 
 
 def _of_checkpoint(checkpoint: Checkpoint) -> Iterator[Hold]:
-    if checkpoint.phase == "restoring" and checkpoint.suffix.isdecimal():
+    if checkpoint.phase != "restored" and checkpoint.suffix.isdecimal():  # also after an abandoned restore
         yield from (Hold(key, int(checkpoint.suffix), is_in_use=True) for key in checkpoint.keys)
     if checkpoint.phase in ("restored", "skipped", "discarding"):
         return

@@ -16,6 +16,7 @@ from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.pipeline.reconcile import Planner
 from swarmpy.plan.problem_types import Facts
+from swarmpy.plan.releases import local_copies
 from swarmpy.plan.volumes import checkpoints, replicas
 from tests.features.rules import RULES
 from tests.plan.harness import SECOND, spec
@@ -196,6 +197,21 @@ def test_a_failover_ends_the_restore():
     assert (site.service.update.state, site.checkpoint.phase) == ("paused", "kept")
     with pytest.raises(FailedPrecondition, match="has moved, and its snapshot is only on node"):
         services.from_checkpoint(site.state, site.service)
+
+
+def test_what_an_abandoned_restore_has_replaced_is_held_until_a_snapshot_has_it():
+    site = Forge().begin_trial().fail()
+    node_id, number = site.checkpoint.node_id, int(site.checkpoint.suffix)
+    [other] = (node.id for node in site.state.nodes if node.id != node_id)
+    site.put(*replicas.move_record(site.state, "data", node_id, other))
+    site.submit(c.AdvanceCheckpoint(id=site.checkpoint.id))
+    assert ("data", number) in local_copies.on_node(site.state, node_id).copies
+    site.put(lifecycle.enter(site.state.at, site.checkpoint, "discarding"))
+    [checkpoint] = site.state.checkpoints
+    site.submit(c.AdvanceCheckpoint(id=checkpoint.id, step=steps.due(site.state, checkpoint)))
+    assert not site.state.checkpoints.rows
+    assert site.state.snapshots[checkpoint.replaced_id].local_keys == [("data", node_id)]
+    assert ("data", number) in local_copies.on_node(site.state, node_id).copies
 
 
 def test_a_restore_of_unknown_outcome_keeps_tasks_off_the_volume():

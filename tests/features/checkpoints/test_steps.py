@@ -97,10 +97,10 @@ class Node:
             return {(self.path(name + suffix) / "db").read_bytes() for name in NAMES}
         return {self.storage.content[name + suffix] for name in NAMES}
 
-    async def aside(self, number=7):
+    async def aside(self, number=7, names=NAMES):
         """Return the content of the complete copies that were set aside under a number."""
         found = set()
-        for volume in await self.find():
+        for volume in (one for one in await self.find() if one.name in names):
             path = self.live.directory(await holds.find(self.live, volume, number), copy=True)
             found.add(
                 Path(path, "_data/db").read_bytes() if self.directory else self.restic.directories[path]
@@ -164,6 +164,22 @@ async def test_a_crash_in_a_restore_leaves_one_version_and_loses_neither(node, c
         assert (refusal, node.read()) == (UNWATCHED, {b"new"})
         assert await node.run("restore", requested=True) == ""
     assert (node.read(), await node.aside()) == ({b"old"}, {b"new"})
+
+
+@pytest.mark.parametrize("calls", range(14))
+async def test_an_abandoned_restore_keeps_what_it_has_replaced(node, calls):
+    await node.run("complete")
+    node.write(b"new")
+    node.restart(calls)
+    with pytest.raises(Crash):
+        await node.run("restore", requested=True)
+    node.restart()
+    await node.run("discard", holds=Holds(at=9, copies=tuple((name, 7) for name in NAMES)))
+    for volume in await node.find():
+        live = node.storage.content[volume.name]
+        if node.directory:
+            live = (node.path(volume.name) / "db").read_bytes()
+        assert live == b"new" or await node.aside(names=[volume.name]) == {b"new"}
 
 
 async def test_an_incomplete_or_discarded_copy_is_never_put_back(node):

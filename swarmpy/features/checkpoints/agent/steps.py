@@ -140,6 +140,7 @@ class StepRunner:
         was_abandoned = record is not None and record.state == "restoring" and volume.on_disk
         if record is not None and was_abandoned and await self._is_back(volume, record.suffix):
             await self._exchange.set_aside(volume, record.suffix)
+            await self._hold_replaced(record.suffix, volume, is_complete=True)
         if record != CopyRecord(number=number, state="copying"):
             await self._live.write_record(volume, CopyRecord(number=number, state="copying"))
 
@@ -177,15 +178,15 @@ class StepRunner:
         for volume in volumes:
             if await self._live.read_record(volume) != done:
                 await self._exchange.set_aside(volume, step.suffix)
-                await self._hold_replaced(step, volume, is_complete=True)
+                await self._hold_replaced(step.suffix, volume, is_complete=True)
                 await self._live.write_record(volume, done)
             await self._live.remove_copy(volume)
         return Outcome(end=True)
 
-    async def _hold_replaced(self, step: Step, volume: LocalVolume, *, is_complete: bool) -> None:
+    async def _hold_replaced(self, suffix: str, volume: LocalVolume, *, is_complete: bool) -> None:
         """Record the replaced data as a copy, which no cleanup removes while it is incomplete."""
-        if step.suffix.isdecimal():
-            record = CopyRecord(number=int(step.suffix), state="complete" if is_complete else "copying")
+        if suffix.isdecimal():
+            record = CopyRecord(number=int(suffix), state="complete" if is_complete else "copying")
             await self._live.write_record(replace(volume, aside=record.number), record)
 
     async def _has_copy(self, step: Step, volume: LocalVolume) -> bool:
@@ -215,7 +216,7 @@ class StepRunner:
     async def _put_back(self, step: Step, volume: LocalVolume) -> None:
         replaced = await self._exchange.identity(volume)
         intent = CopyRecord(number=step.number, state="restoring", suffix=step.suffix, replaced=replaced)
-        await self._hold_replaced(step, volume, is_complete=False)
+        await self._hold_replaced(step.suffix, volume, is_complete=False)
         await self._live.write_record(volume, intent)
         await self._require_idle(step)
         await self._exchange.put_back(volume, step.suffix)

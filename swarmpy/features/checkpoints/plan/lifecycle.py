@@ -30,6 +30,8 @@ HOLD_TIME = 36_500 * DAY
 def enter(now: int, checkpoint: Checkpoint, phase: CheckpointPhase, reason: str = "") -> Put:
     """Return the change to another phase."""
     changed = replace(checkpoint, phase=phase, since=now, reason=reason)
+    if checkpoint.phase == "restored":  # a snapshot has the replaced data
+        changed = replace(changed, suffix="")
     return Put(changed, f"the checkpoint of service {checkpoint.service} is {phase}")
 
 

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from swarmpy.features.checkpoints.plan import exposure, lifecycle
+from swarmpy.features.checkpoints.plan import exposure, lifecycle, storing
 from swarmpy.model.labels.disks import DEFAULT_THRESHOLD
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Checkpoint, Service
@@ -62,8 +62,11 @@ def _time_limit(service: Service) -> float:
 def finished(now: int, state: ClusterState, checkpoint: Checkpoint, step: Step, refusal: str) -> list[Change]:
     """Return the changes after the node has taken or refused the step that is due."""
     if step.action == "discard":
-        return [Delete("checkpoint", checkpoint.id, "its copies were deleted")]
+        deleted = Delete("checkpoint", checkpoint.id, "its copies were deleted")
+        return [*storing.of_replaced(now, state, checkpoint), deleted]
     if step.action == "restore":
+        if refusal:  # nothing was replaced
+            checkpoint = replace(checkpoint, suffix="")
         return lifecycle.conclude(now, state, checkpoint, "kept" if refusal else "restored", refusal)
     if refusal:
         return lifecycle.skip(now, checkpoint, refusal)

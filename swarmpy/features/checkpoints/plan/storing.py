@@ -46,13 +46,20 @@ def _release_of(state: ClusterState, checkpoint: Checkpoint) -> Release | None:
     return next((one for one in releases if one.created_at <= checkpoint.created_at), None)
 
 
+def of_replaced(now: int, state: ClusterState, checkpoint: Checkpoint) -> list[Change]:
+    """Return the snapshot of the data that a restore has set aside. An abandoned one may have only some."""
+    if not checkpoint.suffix.isdecimal():
+        return []
+    scope = SnapshotScope(reason="replaced", volumes=checkpoint.keys)
+    run = uploads.of_copies(state, checkpoint.replaced_id, scope, int(checkpoint.suffix), now)
+    return [Put(run, f"service {checkpoint.service} has returned to its checkpoint")]
+
+
 def after_restore(now: int, state: ClusterState, checkpoint: Checkpoint) -> Iterator[Change]:
     """Record the replaced data, and that the release is undone if its stack has no other data."""
     if not checkpoint.suffix.isdecimal():
         return
-    scope = SnapshotScope(reason="replaced", volumes=checkpoint.keys)
-    run = uploads.of_copies(state, checkpoint.replaced_id, scope, int(checkpoint.suffix), now)
-    yield Put(run, f"service {checkpoint.service} has returned to its checkpoint")
+    yield from of_replaced(now, state, checkpoint)
     release = _release_of(state, checkpoint)
     if release is None or undo.jobs_run(state, release):
         return
