@@ -16,7 +16,7 @@ from typing import get_args
 import msgspec
 
 from swarmpy.model import ids
-from swarmpy.model.objects import Release, ReleaseSpec, Repository, SnapshotScope, VolumeUser
+from swarmpy.model.objects import Release, ReleaseSpec, Repository, SnapshotScope, StoredValue, VolumeUser
 from swarmpy.model.objects.snapshots import SnapshotReason
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.volumes import Mark
@@ -279,6 +279,7 @@ class SavedRelease(msgspec.Struct, frozen=True, kw_only=True):
 
     release: Release
     specs: tuple[ReleaseSpec, ...]
+    values: tuple[StoredValue, ...] = ()
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):

@@ -18,14 +18,7 @@ async def history(upstream: Upstream, stack: str) -> Json:
         by_number = {one["number"]: one for one in counted["releases"]}
         for release in reply["releases"]:
             release.update(by_number.get(release["number"], {}))
-    return reply | {"undo": _before_data_change(reply["releases"])}
-
-
-def _before_data_change(releases: list[Json]) -> int | None:
-    """If the latest release has replaced data, return the one whose rollback with data undoes that."""
-    if not releases or not releases[-1]["volumes"] or releases[-1]["state"] == "running":
-        return None
-    return max((one["number"] for one in releases[:-1] if one["images"]), default=None)
+    return reply
 
 
 async def _specs(upstream: Upstream, stack: str, number: int | str) -> dict[str, Json]:

@@ -8,9 +8,6 @@ from swarmpy.model.labels import NAMESPACE_LABEL, routes
 from swarmpy.web.updates import update
 from swarmpy.web.upstream import REPOSITORY_TIMEOUT, Json, RequestError, Upstream, read_lines
 
-_TIMES = {"to": ("To", int), "snapshot": ("Snapshot", str), "at": ("At", int)}
-"""The ways to name what a stack returns to: a release, a snapshot's ID, or a minute in Unix time."""
-
 
 def field[T](body: Json, name: str, kind: type[T]) -> T:
     """Return a field of a page's request. Raises RequestError."""
@@ -60,34 +57,38 @@ async def take_snapshot(upstream: Upstream, stack: str, _body: Json) -> Json:
 
 
 async def plan_data_rollback(upstream: Upstream, stack: str, body: Json) -> Json:
-    """Return what a rollback with data would do, and the `current` release that this holds for."""
+    """Return what a return to the `snapshot` would do, and the `current` release that this holds for."""
     releases = (await upstream.get(f"/swarmpy/v1/stacks/{stack}/releases"))["releases"]
-    plan = await _data_rollback(upstream, stack, _time(body), plan="true")
+    plan = await _data_rollback(upstream, stack, {"Snapshot": _snapshot(body)}, plan="true")
     steps = (*plan["steps"], *plan["leftovers"])
     return {
         "current": releases[-1]["number"] if releases else 0,
         "target": plan["target"]["number"],
         "volumes": plan["data"]["volumes"],
+        "variables": plan["variables"],
         "changes": [{key: one[key] for key in ("kind", "name", "action")} for one in steps],
         "notes": [
             *(f"volume {name} stays as it is: {reason}" for name, reason in plan["data"]["left"].items()),
             *plan["data"]["notes"],
-            *(f"{one['name']}: {text}" for one in steps for text in (*one["warnings"], *one["notes"])),
+            *(
+                f"{one['kind']} {one['name']}: {text}"
+                for one in steps
+                for text in (*one["warnings"], *one["notes"])
+            ),
         ],
     }
 
 
 async def roll_back_data(upstream: Upstream, stack: str, body: Json) -> Json:
-    """Begin a rollback with data, if the latest release is still the `current` one of its plan."""
-    await _data_rollback(upstream, stack, _time(body) | {"Current": field(body, "current", int)})
-    return {"warnings": []}
+    """Begin a return to the `snapshot`, if the latest release is still the `current` one of its plan."""
+    request = {"Snapshot": _snapshot(body), "Current": field(body, "current", int)}
+    return {"release": (await _data_rollback(upstream, stack, request))["release"]}
 
 
-def _time(body: Json) -> Json:
-    named: Json = {key: field(body, name, kind) for name, (key, kind) in _TIMES.items() if name in body}
-    if len(named) != 1:
-        raise RequestError(400, "invalid request: give one of `to`, `snapshot` and `at`")
-    return {"At": named["At"] + 59, "Span": 60} if "At" in named else named
+def _snapshot(body: Json) -> str:
+    if not (key := field(body, "snapshot", str)):  # the API would choose one
+        raise RequestError(400, "invalid request: `snapshot` must be an ID")
+    return key
 
 
 async def _data_rollback(upstream: Upstream, stack: str, request: Json, **query: str) -> Json:

@@ -224,7 +224,10 @@ async def test_the_pages_tell_the_truth_about_data(cluster: Cluster, tmp_path: P
         await page.goto(url)
         await look_at_a_failed_release(page)
         await look_at_a_volume(page, home)
-        await follow_the_ways_back(cluster, page, home)
+        async with dashboard_process(cluster.socket("m1", "SWARMPY_HOST"), "--read-only") as without_buttons:
+            await page.goto(without_buttons)
+            await follow_the_ways_back(cluster, page, home)
+            await page.goto(url)
         for count in (1, 2):
             await go(page, "Volumes")
             cluster.kill(home, "node")
@@ -260,7 +263,7 @@ async def look_at_a_failed_release(page: Page) -> None:
     await expect(page.get_by_role("dialog")).to_contain_text("Nothing would change")
     await expect(page.get_by_role("dialog").get_by_role("button", name="Roll back")).to_be_disabled()
     await page.keyboard.press("Escape")
-    await expect(region(page, "Releases and snapshots")).to_contain_text("The data before release 2")
+    await expect(region(page, "Snapshots")).to_contain_text("Before release 2")
     await look(page, "stack")
 
 
@@ -268,8 +271,8 @@ async def follow_the_ways_back(cluster: Cluster, page: Page, home: str) -> None:
     """Each command that returns data is run as it is shown, and removes a later file."""
     for place, text in (
         (("Volumes",), "blog_data"),
-        (("Stacks", "blog"), "All data"),
-        (("Stacks", "blog"), "The data before release 2"),
+        (("Stacks", "blog"), "Of the whole cluster"),
+        (("Stacks", "blog"), "Before release 2"),
     ):
         await go(page, *place)
         command = await page.locator("tbody tr", has_text=text).locator(".command").last.inner_text()

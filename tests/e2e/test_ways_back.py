@@ -147,13 +147,14 @@ def test_a_deployer_gets_its_own_data_back_and_no_other(tmp_path):
 
 async def shown_commands(cluster, expired):
     """Return the commands on the stack's page, and those on the page of volumes."""
-    async with dashboard_process(cluster.socket("m1", "SWARMPY_HOST")) as url, browser_page() as page:
+    host = cluster.socket("m1", "SWARMPY_HOST")
+    async with dashboard_process(host, "--read-only") as url, browser_page() as page:
         await page.goto(url)
         await go(page, "Stacks", "acme")
-        history = region(page, "Releases and snapshots")
+        history = region(page, "Snapshots")
         await expect(history).to_contain_text("Partial")
         await expect(history).not_to_contain_text(expired)
-        of_stack = await history.locator(".command").all_inner_texts()
+        of_stack = await page.locator("main tbody .command").all_inner_texts()
         await go(page, "Volumes")
         await expect(row(page, "Moved")).to_have_count(1)
         await expect(row(page, "Moved").locator(".command")).to_have_count(0)

@@ -158,8 +158,35 @@ async def fits_the_screen(page: Page) -> bool:
 async def look(page: Page, name: str) -> None:
     """Check the page on a phone and on a desktop. $SWARMPY_SCREENSHOTS names a folder for pictures of it."""
     await expect(page.locator(".loading")).to_have_count(0)
+    size = page.viewport_size
     for width in (375, 1360):
         await page.set_viewport_size({"width": width, "height": 860})
         if folder := os.environ.get("SWARMPY_SCREENSHOTS"):
             await page.screenshot(path=f"{folder}/{name}-{width}.png", full_page=True)
         assert await fits_the_screen(page)
+    await page.set_viewport_size(size)
+
+
+async def try_every_button(page: Page) -> set[str]:
+    """Press each button of the page without confirming anything, and return their labels.
+
+    Neither the page nor a dialog may then fail to load, and no dialog may begin with a refusal.
+    """
+    labels = set()
+    dialog = page.get_by_role("dialog")
+    await expect(page.locator(".loading")).to_have_count(0)
+    for button in await page.locator(
+        "main :is(.actions, .toolbar, header) > button:enabled"
+    ).element_handles():
+        labels.add(label := await button.inner_text())
+        await button.click()
+        await page.evaluate("new Promise(requestAnimationFrame)")
+        await expect(page.locator(".loading")).to_have_count(0)
+        assert not await dialog.locator(".notice.bad").all_inner_texts(), label
+        assert "Cannot load this" not in await page.locator("body").inner_text(), label
+        assert await fits_the_screen(page)
+        if await dialog.count():
+            await page.keyboard.press("Escape")
+            await expect(dialog).to_have_count(0)
+    assert "Cannot load this" not in await page.locator("body").inner_text()
+    return labels

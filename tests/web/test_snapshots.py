@@ -2,7 +2,7 @@
 
 import pytest
 from msgspec.structs import replace
-from playwright.async_api import Page, expect
+from playwright.async_api import Browser, Page, expect
 
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model.objects import (
@@ -20,7 +20,7 @@ from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
 from tests.features.stacks.api_harness import deploy
-from tests.web.browser import ESCAPED, HOSTILE, fits_the_screen, go, region, row
+from tests.web.browser import ESCAPED, HOSTILE, fits_the_screen, go, new_page, region, row
 from tests.web.conftest import serve
 from tests.web.shared_browser import MARKS, browser, page, rig
 from tests.web.visitor import visit
@@ -118,7 +118,7 @@ async def test_no_credential_reaches_the_page(rig: Rig, storage: Storage) -> Non
             assert "hunter2" not in str(reply)
 
 
-async def test_a_stack_has_its_releases_and_snapshots_on_one_line(
+async def test_a_stack_lists_its_snapshots_with_their_reason_and_release(
     rig: Rig, page: Page, storage: Storage
 ) -> None:
     await deploy(rig, 1)
@@ -137,7 +137,9 @@ async def test_a_stack_has_its_releases_and_snapshots_on_one_line(
     }
     storage.keys = list(scopes)
     runs = [
-        Snapshot(id=key, state="complete", restic_id="r", started_at=began, scope=scope)
+        Snapshot(
+            id=key, state="complete", restic_id="r", started_at=began + (0 if scope else SECOND), scope=scope
+        )
         for key, scope in scopes.items()
     ]
     rig.control.evolve([Put(volume), *map(Put, runs)])
@@ -145,15 +147,27 @@ async def test_a_stack_has_its_releases_and_snapshots_on_one_line(
     async with serve(rig) as url:
         await page.goto(url)
         await go(page, "Stacks", "shop")
-        line = region(page, "Releases and snapshots")
-        await expect(line.locator("td:first-child")).to_have_text(
-            ["Snapshot wholecluster", "Release 2", "Snapshot beforereleas", "Release 1"]
+        listed = region(page, "Snapshots")
+        await expect(listed.locator("td:nth-child(2)")).to_have_text(
+            ["Of the whole cluster", "Before release 2"]
         )
-        await expect(line.locator(".command")).to_have_text(
-            [
-                "swarmpy stack rollback --data --at wholecluster shop",
-                "swarmpy stack rollback --data --at beforereleas shop",
-                "swarmpy stack rollback --to 1 shop",
-            ]
-        )
+        await expect(listed.locator("td:nth-child(3)")).to_have_text(["2", "1"])
+        await expect(listed.get_by_role("button", name="Return")).to_have_count(2)
         assert await fits_the_screen(page)
+    async with serve(rig, read_only=True) as url:
+        await page.goto(url)
+        await go(page, "Stacks", "shop")
+        await expect(listed.locator(".command")).to_have_text(
+            [f"swarmpy stack rollback --data --at {key} shop" for key in ("wholecluster", "beforereleas")]
+        )
+
+
+async def test_a_refused_return_has_local_times_and_no_flags(rig: Rig, browser: Browser) -> None:
+    message = (
+        "the release of 2027-01-09T23:30:00Z is not on record, so nothing was changed. If the present code can "
+        "read the data of that time, return the data alone with 'swarmpy stack rollback --data --at 1f --to 2 shop'"
+    )
+    async with serve(rig) as url, new_page(browser, timezone_id="Asia/Tokyo") as page:
+        await page.goto(url)
+        shown = await page.evaluate("async (text) => (await import('./format.js')).prose(text)", message)
+    assert shown == "The release of 2027-01-10 08:30:00 GMT+9 is not on record, so nothing was changed."

@@ -310,13 +310,13 @@ async def test_stack_page_shows_releases_and_rolls_back(rig: Rig, page: Page) ->
     async with serve(rig) as url:
         await page.goto(url)
         await go(page, "Stacks", "shop")
-        await expect(region(page, "Releases and snapshots")).to_contain_text(ESCAPED)
+        await expect(region(page, "Releases")).to_contain_text(ESCAPED)
         await row(page, "second").get_by_role("button", name="Changes").click()
         await expect(page.get_by_role("dialog")).to_contain_text("app:1")
         assert "hidden-" not in await page.content()
         await page.get_by_role("button", name="Close").click()
         await act(page, "Roll back", shows="app:1")
-        await expect(region(page, "Releases and snapshots")).to_contain_text("Rollback to 1")
+        await expect(region(page, "Releases")).to_contain_text("Rollback to 1")
     assert rig.control.current.service_named("shop_web").view.task_template.container.image == "app:1"
 
 

@@ -20,7 +20,7 @@ from swarmpy.api.router import Route, Target
 from swarmpy.features.stacks.api import releases
 from swarmpy.features.stacks.api.handlers import error_response, steps_response
 from swarmpy.features.stacks.plan.deploy import StackError, Step
-from swarmpy.features.stacks.plan.releases import coverage, rollback, undo
+from swarmpy.features.stacks.plan.releases import coverage, rollback, undo, variables
 from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.model.commands import CancelRelease, StartRelease
 from swarmpy.model.errors import FailedPrecondition, NotFound, Unavailable
@@ -144,11 +144,13 @@ class DataRollbackApi:
             state.at, restored, target, key, admit=admit, run_jobs=params.run_jobs, user=restricted_user()
         )
         steps = list(choice.with_stopped_jobs(state, target, moment.taken_at, steps))
+        values = choice.saved_values(state, moment, target)
         if not dry_run:
+            restored_data = choice.release_data(state, key, chosen, skips_snapshot=params.no_snapshot)
             release = replace(
                 rollback.release_for(state, target, key, params.message),
                 steps=stored.pack(stored.from_plan(steps)),
-                data=choice.release_data(state, key, chosen, skips_snapshot=params.no_snapshot),
+                data=replace(restored_data, values=values),
             )
             follows = current.number if params.current is None else params.current
             await self._context.submit(StartRelease(release=release, follows=follows))
@@ -156,6 +158,7 @@ class DataRollbackApi:
         return steps, {
             "release": None if dry_run else current.number + 1,
             "target": releases.summary(state, target),
+            "variables": variables.returned_by(state, target, values),
             "data": _render(state, chosen, [*notes, *substitutes])
             | {"undo": "" if params.no_snapshot else command},
         }

@@ -99,6 +99,8 @@ class ReleaseData(StrictStruct, frozen=True, kw_only=True):
     error: str = ""
     snapshot: str = ""
     """The ID of the snapshot that it returns to, if that is known."""
+    values: tuple[StoredValue, ...] = ()
+    """That snapshot's stored variables, where the history of releases has others."""
 
 
 class Release(Object, frozen=True, kw_only=True, tag="release"):

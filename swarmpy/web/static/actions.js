@@ -1,7 +1,7 @@
 // Buttons that change the cluster. Each asks for confirmation and says what will happen.
 
 import { request } from "./api.js";
-import { inline, loading, notice, tag } from "./components.js";
+import { checking, inline, loading, notice, tag } from "./components.js";
 import { openDialog, toast } from "./dialog.js";
 import { h } from "./dom.js";
 import { capitalize, count } from "./format.js";
@@ -10,9 +10,11 @@ import { changesTable } from "./views/settings.js";
 
 const MAX_REPLICAS = 100000;
 
-// A deployer is sent only its own stacks, so an action that it has applies to everything on the page.
-export function button(label, onclick, isPossible = true, action = "deploy") {
-  if (store.session.read_only || !may(action) || !isPossible) return null;
+/** Whether the user's role covers a stack or, given null, the cluster. A deployer also sees previews, but has none. */
+export const deploys = (stack) => may("admin") || (may("deploy") && store.permissions.stacks.includes(stack));
+
+export function button(stack, label, onclick, isPossible = true) {
+  if (store.session.read_only || !deploys(stack) || !isPossible) return null;
   return h("button", { key: label, onclick, disabled: Boolean(store.problem) }, label);
 }
 
@@ -88,7 +90,7 @@ function drain(node) {
     title: `Drain ${node.name}?`,
     verb: "Drain",
     danger: true,
-    body: () => (preview.data ? impact(preview.data) : loading(preview.error)),
+    body: () => (preview.data ? impact(preview.data) : checking(preview.error)),
     isReady: () => Boolean(preview.data),
     submit: () => perform(`nodes/${node.id}/drain`, {}, `Draining ${node.name}`),
   });
@@ -104,16 +106,16 @@ function activate(node) {
 }
 
 export const taskActions = (service) => [
-  button("Scale", () => scale(service), service.can_scale),
-  button("Restart", () => restart(service)),
+  button(service.stack, "Scale", () => scale(service), service.can_scale),
+  button(service.stack, "Restart", () => restart(service)),
 ];
 
 export const serviceActions = (service) => [
   taskActions(service),
-  !service.job && button("Roll back", () => rollBack(service), service.can_roll_back),
+  !service.job && button(service.stack, "Roll back", () => rollBack(service), service.can_roll_back),
 ];
 
 export const nodeActions = (node) => [
-  node.availability !== "active" && button("Activate", () => activate(node), true, "admin"),
-  node.availability !== "drain" && button("Drain", () => drain(node), true, "admin"),
+  node.availability !== "active" && button(null, "Activate", () => activate(node)),
+  node.availability !== "drain" && button(null, "Drain", () => drain(node)),
 ];

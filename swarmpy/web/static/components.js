@@ -1,7 +1,7 @@
 // Building blocks that the views share.
 
 import { h } from "./dom.js";
-import { ago, capitalize, dateAndTime, number, toDate } from "./format.js";
+import { ago, capitalize, dateAndTime, number, prose, toDate } from "./format.js";
 import { icon } from "./icons.js";
 import { refresh, store } from "./store.js";
 
@@ -63,7 +63,10 @@ export function empty(iconName, title, ...text) {
 
 export const loading = (error) =>
   error ? empty("alert", "Cannot load this", error) : h("div.empty.loading", "Loading…");
-export const notice = (tone, ...text) => h("p.notice", { class: tone }, icon("alert"), h("span", text));
+/** Like `loading`, for the plan of an action. Its error is the reason why that is not possible now. */
+export const checking = (error) => (error ? notice("bad", prose(error)) : loading());
+export const notice = (tone, ...text) =>
+  h("p.notice", { class: tone }, icon(tone === "ok" ? "check" : "alert"), h("span", text));
 
 /** A horizontal bar. `parts` are [tone, value] pairs. */
 export function meter(total, ...parts) {

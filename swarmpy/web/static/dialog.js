@@ -13,8 +13,8 @@ let serial = 0;
 
 /**
  * Open a dialog with a `title` and a `body` function. With `submit`, it asks for confirmation: the button named
- * `verb` calls `submit(form)`, and the dialog shows the error if that fails. The button is disabled unless
- * `isReady()`, and `progress()` is shown while it works. Returns a signal that aborts when the dialog closes.
+ * `verb` calls `submit(form)`, and the dialog shows the error if that fails, as `wording` puts it. The button is
+ * disabled unless `isReady()`, and `progress()` is shown while it works. Returns a signal that aborts when it closes.
  */
 export function openDialog(options) {
   current?.controller.abort();
@@ -53,7 +53,7 @@ async function submit(dialog, event) {
     await dialog.submit(form);
     form.closest("dialog").close();
   } catch (error) {
-    dialog.error = capitalize(error.message);
+    dialog.error = (dialog.wording ?? capitalize)(error.message);
     if (dialog !== current) toast(`${dialog.verb} failed`, [dialog.error]);
   }
   dialog.busy = false;

@@ -35,6 +35,14 @@ export function dayAndTime(date) {
   return `${date.toLocaleDateString("en", { month: "short", day: "numeric" })} ${clock(date)}`;
 }
 
+/** A message of the API for someone without a terminal: with local times, and without the clauses that have flags. */
+export function prose(message) {
+  const clauses = message.split("\n")[0].split(/(?<=[.;:])(?= )|(?=, or )/);
+  const text = clauses.filter((clause, index) => index === 0 || !/\s--[a-z]/.test(clause)).join("");
+  const local = text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => dateAndTime(new Date(time)));
+  return capitalize(local.replace(/[.;:]?$/, "."));
+}
+
 export function ago(date) {
   const seconds = (Date.now() + store.clockOffset - date) / 1000;
   for (const [unit, size] of [

@@ -2,9 +2,13 @@
 
 import asyncio
 import json
+import os
 import re
 import shlex
-from datetime import UTC, datetime
+import time
+from contextlib import asynccontextmanager
+from datetime import datetime
+from zoneinfo import ZoneInfo
 
 import pytest
 from playwright.async_api import expect
@@ -15,7 +19,7 @@ from tests.e2e.cluster import WEB_1, wait_until
 from tests.e2e.private_labs import new_lab
 from tests.e2e.route_requests import enable_acme, get
 from tests.features.git.lab_site import site
-from tests.web.browser import browser_page, look, region, row
+from tests.web.browser import browser_page, launched, look, new_page, region, row, try_every_button
 
 __all__ = ["site"]
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(900)]
@@ -125,7 +129,7 @@ class Deployer:
             (within or self.page.locator("main")).get_by_role("button", name=label, exact=True).first.click()
         )
 
-    async def confirm(self, verb, name=""):
+    async def confirm(self, verb, name="", *, closes=True):
         await look(self.page, f"hosted-{verb.lower().replace(' ', '-')}")
         button = self.dialog.get_by_role("button", name=verb, exact=True)
         if name:
@@ -133,7 +137,8 @@ class Deployer:
             await expect(button).to_be_disabled()
             await self.dialog.get_by_label(f"Type {name} to confirm").fill(name)
         await button.click()
-        await expect(self.dialog).to_have_count(0, timeout=180_000)
+        if closes:
+            await expect(self.dialog).to_have_count(0, timeout=180_000)
 
     async def has(self, text, service="shop_db", command=("cat", "/data/row")):
         def found():
@@ -206,8 +211,8 @@ class Deployer:
         await self.run("exec", "shop_db", "sh", "-c", "echo first >/data/row")
         await self.press("Take a snapshot")
         await self.confirm("Take it")
-        snapshot = row(self.page, "Complete").filter(has_text="On request").last  # a clone takes later ones
-        await expect(snapshot).to_be_visible(timeout=180_000)
+        snapshot = row(self.page, "Requested").last  # a clone takes later ones
+        await expect(snapshot.get_by_role("button", name="Return")).to_be_visible(timeout=180_000)
         await self.run("exec", "shop_db", "sh", "-c", "echo second >/data/row")
         await self.press("Download a file", snapshot)
         await self.dialog.get_by_label("Path in its container").fill("/data/row")
@@ -217,14 +222,50 @@ class Deployer:
         return snapshot
 
     async def go_back(self, snapshot):
-        await self.press("Return to a time")
-        await self.dialog.get_by_label("Time, in UTC").fill(f"{datetime.now(UTC):%Y-%m-%dT%H:%M}")
-        await expect(self.dialog).to_contain_text("shop_data")
-        await self.press("Cancel", self.dialog)
-        await self.press("Return with data", snapshot)
-        await self.confirm("Return", "shop")
+        await self.press("Return", snapshot)
+        await self.confirm("Return", "shop", closes=False)
+        await expect(self.dialog).to_contain_text("This goes on if you close the page")
         await self.page.reload()
         await self.has("first")
+
+    async def finish_return(self):
+        """Confirm a return, whose progress and result must be on the screen."""
+        await self.confirm("Return", "shop", closes=False)
+        await expect(self.dialog.get_by_role("listitem").first).to_be_in_viewport()
+        await self.picture("returning")
+        await expect(self.dialog.get_by_text("shop has returned to")).to_be_in_viewport(timeout=180_000)
+        await self.picture("returned")
+        await self.press("Close", self.dialog)
+
+    async def picture(self, name):
+        """Save what is on the screen, if $SWARMPY_SCREENSHOTS names a folder."""
+        if folder := os.environ.get("SWARMPY_SCREENSHOTS"):
+            await self.page.screenshot(path=f"{folder}/screen-{name}.png")
+
+    async def save(self, name, value, *, add=False):
+        """Store a variable, and wait until its deployment has ended."""
+        number = len(self.site.rows("stack", "builds", "shop"))
+        if add:
+            await self.press("Add a variable")
+            await self.dialog.get_by_label("Name").fill(name)
+        else:
+            await self.press("Change", row(self.page, name))
+        await self.dialog.get_by_role("textbox", name="Value").fill(value)
+        await self.confirm("Save")
+
+        def has_ended():
+            time.sleep(2)
+            builds = self.site.rows("stack", "builds", "shop")
+            return len(builds) > number and builds[-1]["State"] in ("succeeded", "failed")
+
+        await self.until(has_ended, "the deployment has ended")
+
+    def status(self, *flags):
+        print(report := self.site.cluster.swarmpy("status", *flags, "shop", check=False).stdout)
+        return report
+
+    def stored(self):
+        return {one["Name"]: one["Value"] for one in self.site.rows("stack", "env", "ls", "--reveal", "shop")}
 
 
 @pytest.mark.browser
@@ -269,13 +310,172 @@ async def test_a_deployer_does_a_sites_daily_work(site, tmp_path):
         cluster.kill(lost, "node")
         await expect(page.locator(".connection")).to_have_text("Not live")
         await expect(page.locator(".connection")).to_have_text("Live", timeout=180_000)
-        await ann.press("Undo")
-        await ann.confirm("Return", "shop")
+        await page.get_by_role("button", name="from before that").click()
+        await ann.finish_return()
         await ann.has("second")
 
         cluster.swarmpy("user", "rotate", "ann", node=ann.via)
         await expect(page.locator("h1")).to_have_text("Sign in")
         assert "shop" not in await page.locator("body").inner_text()
+
+
+FRAGILE = COMPOSE.replace(
+    "    x-routes:",
+    """\
+    command: [sh, -c, 'test "${MODE:-good}" != broken && exec /bin/serve']
+    deploy: {update_config: {monitor: 2s}, rollback_config: {monitor: 1s}}
+    x-routes:""",
+)
+ZONE = "Asia/Kathmandu"
+
+
+async def is_asked_before_a_value_is_lost(ann):
+    await ann.press("Add a variable")
+    await ann.dialog.get_by_label("Name").fill("GREETING")
+    await ann.dialog.get_by_role("textbox", name="Value").fill("other")
+    await expect(ann.dialog.get_by_label("GREETING exists already")).to_be_visible()
+    await ann.press("Save", ann.dialog)
+    await ann.picture("exists")
+    await ann.press("Cancel", ann.dialog)
+    await ann.press("Change", row(ann.page, "GREETING"))
+    await expect(ann.dialog.get_by_label("with an empty one")).to_be_visible()
+    await ann.press("Save", ann.dialog)
+    assert ann.stored() == {"GREETING": "first-value"}
+    await ann.dialog.get_by_label("with an empty one").check()
+    await ann.confirm("Save")
+    await ann.has("GREETING=none", "shop_web", ("env",))
+    await expect(row(ann.page, "Release 2")).to_contain_text(re.compile("Variables: GREETING.*by ann"))
+
+
+async def gets_variables_back(ann):
+    await is_asked_before_a_value_is_lost(ann)
+    await ann.press("Roll back", ann.page.locator(".page-header"))
+    await expect(ann.dialog).to_contain_text("Stored variables that return to release 1: GREETING")
+    await ann.confirm("Roll back")
+    await ann.has("GREETING=first-value", "shop_web", ("env",))
+    for value in ("", "first-value"):
+        assert "GREETING" in await ann.run("stack", "rollback", "--detach=false", "shop")
+        assert ann.stored() == {"GREETING": value}
+
+    await ann.save("MODE", "broken", add=True)
+    await expect(region(ann.page, "Site")).to_contain_text("Failed values are still stored")
+    await expect(row(ann.page, "Release 7")).to_contain_text("Succeeded")
+    report = ann.status()
+    assert "revert the change with 'swarmpy stack rollback --to 7 shop'" in " ".join(report.split())
+    await look(ann.page, "failed-value")
+    await ann.press("Revert the variables")
+    await ann.confirm("Roll back")
+    await expect(region(ann.page, "Variables")).not_to_contain_text("MODE")
+    await expect(region(ann.page, "Site")).not_to_contain_text("still stored")
+    assert ann.stored() == {"GREETING": "first-value"}
+
+
+async def returns_and_comes_back(ann):
+    snapshot = await ann.store_and_download()
+    await ann.save("GREETING", "second-value")
+    await ann.press("Start maintenance")
+    await ann.confirm("Turn on")
+    await ann.press("Return", snapshot)
+    await ann.dialog.get_by_label("Type shop to confirm").fill("shop")
+    await expect(ann.dialog).to_contain_text("Stored variables that return: GREETING")
+    await ann.press("Cancel", ann.dialog)
+    await ann.press("Return", snapshot)
+    await ann.finish_return()  # which finds that the name must be typed again
+    await ann.has("first")
+    assert ann.stored() == {"GREETING": "first-value"}
+    await ann.press("End maintenance")
+    await ann.confirm("Turn off")
+    await ann.has("first")
+
+    report = json.loads(ann.status("--format=json"))
+    last = report["cluster"]["stacks"][0]["last_return"]
+    past, before = (
+        f"{datetime.fromisoformat(last[key]['taken_at']).astimezone(ZoneInfo(ZONE)):%T}"
+        for key in ("returned_to", "replaced")
+    )
+    said = ann.status()
+    assert "returned to the data of" in said
+    assert f"swarmpy stack rollback --data --at {last['replaced']['id'][:12]} shop" in said
+    await expect(ann.page.get_by_text(f"Returned to the data of {past}.")).to_be_visible()
+    await look(ann.page, "after-return")
+    await ann.press(f"Return to the data of {before}, from before that")
+    await ann.finish_return()
+    await ann.has("second")
+    assert ann.stored() == {"GREETING": "second-value"}
+
+
+async def tries_every_button(page, stacks):
+    """Return the labels of the buttons on the pages of each stack and its service."""
+    labels = {}
+    for stack in stacks:
+        await page.goto(f"{ORIGIN}/#/stacks/{stack}")
+        await expect(page.locator("h1")).to_have_text(stack)
+        await expect(row(page, "Release 1")).to_be_visible()
+        labels[stack] = await try_every_button(page)
+        await page.get_by_role("link", name=f"{stack}_web", exact=True).first.click()
+        await expect(page.locator("h1")).to_have_text(f"{stack}_web")
+        labels[stack] |= await try_every_button(page)
+    for link in await page.get_by_role("navigation", name="Sections").get_by_role("link").all():
+        await link.click()
+        await page.evaluate("new Promise(requestAnimationFrame)")
+        await try_every_button(page)
+    return labels
+
+
+def follow_fragile(site, directory, *flags):
+    site.project.push("First", {"compose.yaml": FRAGILE})
+    site.project.push("Cart", branch="cart")
+    site.run("grant", "add", "shop", "host=shop.test")
+    site.run("swarm", "update", "--dashboard", f"{HOST},tls=internal")
+    (directory / "prod.env").write_text("GREETING=first-value\n")
+    site.follow("shop", "--env-file", str(directory / "prod.env"), *flags)
+
+
+@asynccontextmanager
+async def on_a_phone(site, browser, name, role):
+    """Yield a new user, signed in on the stack's page."""
+    scope = () if role == "admin" else ("--stack=shop",)
+    token = site.cluster.swarmpy("user", "create", name, f"--role={role}", *scope).stdout.strip()
+    options = {"ignore_https_errors": True, "timezone_id": ZONE, "viewport": {"width": 375, "height": 667}}
+    async with new_page(browser, origin=ORIGIN, **options) as page:
+        user = Deployer(site, page)
+        await page.goto(f"{ORIGIN}/#/stacks/shop")
+        await page.get_by_label("Token").fill(token)
+        await user.press("Sign in")
+        await expect(page.locator("h1")).to_have_text("shop")
+        yield user
+
+
+@pytest.mark.browser
+@pytest.mark.ssh
+@pytest.mark.parametrize("site", [1], indirect=True)
+async def test_variables_go_back_on_a_phone(site, tmp_path):
+    follow_fragile(site, tmp_path)
+    async with (
+        launched(browser_outside(site.cluster, tmp_path)) as browser,
+        on_a_phone(site, browser, "ann", "deployer") as ann,
+    ):
+        await gets_variables_back(ann)
+    assert not re.search("(first|second)-value", daemon_logs(site.cluster) + site.messages.read_text())
+
+
+@pytest.mark.browser
+@pytest.mark.ssh
+@pytest.mark.parametrize("site", [1], indirect=True)
+async def test_data_returns_on_a_phone_and_no_role_has_a_button_that_fails(site, tmp_path):
+    follow_fragile(site, tmp_path, "--previews=cart", "--preview-domain=preview.test")
+    offered = {}
+    async with launched(browser_outside(site.cluster, tmp_path)) as browser:
+        async with on_a_phone(site, browser, "ann", "deployer") as ann:
+            await returns_and_comes_back(ann)
+        site.run("stack", "env", "set", "shop", "MODE=broken", status=1)
+        shop, preview = sorted(one["Name"] for one in site.rows("stack", "ls"))
+        for role in ("viewer", "deployer", "admin"):
+            async with on_a_phone(site, browser, f"a-{role}", role) as user:
+                offered[role] = await tries_every_button(user.page, (shop, preview))
+    only_deployers = offered["deployer"][shop] - offered["viewer"][shop]
+    assert {"Return", "Roll back", "Change", "Revert the variables"} <= only_deployers
+    assert offered["deployer"][preview] == offered["viewer"][preview] < offered["admin"][preview]
 
 
 def daemon_logs(cluster):

@@ -16,6 +16,7 @@ pytestmark = pytest.mark.slow
 BODY = {
     "replicas": 5,
     "to": 1,
+    "snapshot": "a" * 12,
     "current": 1,
     "on": True,
     "name": "A",
@@ -35,8 +36,7 @@ async def test_no_operation_reads_or_changes_another_stack(hosted):
     other = {"stack": "bank", "id": before.service_named("bank_vault").id, "name": "bank_vault"}
     for path in (*ACTIONS, DOWNLOAD):
         target = next(iter(before.nodes)).id if path.startswith("nodes") else other["id"]
-        body = BODY | ({"snapshot": "a" * 12} if path == DOWNLOAD else {})
-        status, reply = await hosted.call("POST", filled(path, **other | {"id": target}), session, body)
+        status, reply = await hosted.call("POST", filled(path, **other | {"id": target}), session, BODY)
         assert status in (403, 404, 409), (path, reply)
     assert rig.control.current is before
     for path in (one for one in QUERIES if "{stack}" in one or "{name}" in one or one.startswith("services")):
@@ -50,8 +50,7 @@ async def test_a_viewer_changes_nothing_of_its_own_stack(hosted):
     before = hosted.rig.control.current
     own = {"stack": "shop", "id": before.service_named("shop_web").id}
     for path in (*ACTIONS, DOWNLOAD):
-        body = BODY | ({"snapshot": "a" * 12} if path == DOWNLOAD else {})
-        assert (await hosted.call("POST", filled(path, **own), session, body))[0] in (403, 404, 409), path
+        assert (await hosted.call("POST", filled(path, **own), session, BODY))[0] in (403, 404, 409), path
     assert hosted.rig.control.current is before
 
 

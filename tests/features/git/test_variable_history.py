@@ -9,9 +9,9 @@ from swarmpy.features.git.plan import status, variables
 from swarmpy.features.stacks.api.releases import summary
 from swarmpy.features.stacks.plan.deploy import Stack
 from swarmpy.features.stacks.plan.releases import steps
-from swarmpy.features.stacks.plan.releases.variables import returned_by
+from swarmpy.features.stacks.plan.releases.variables import returned_by, roll_back, values_of
 from swarmpy.model import commands as c
-from swarmpy.model.objects import FollowSettings, Release
+from swarmpy.model.objects import FollowSettings, Release, ReleaseData
 from swarmpy.plan.levels import FEATURE_LEVEL, PREVIOUS_LEVEL
 from swarmpy.plan.problem_types import Facts
 from swarmpy.state.changes import Put
@@ -153,6 +153,19 @@ def test_the_earlier_value_outlasts_the_limit_of_the_history():
         h.store(values={"B": BAD})
     h.roll_back(1)
     assert h.stored == {"A": "old"}
+
+
+def test_a_snapshot_has_the_values_of_a_release_that_has_expired():
+    h = Shop(A="old", B="old")
+    h.store(values={"A": "new"})
+    saved = values_of(h.state, h.releases[0])
+    h.set_limit("1")
+    for value in "123":
+        h.store(values={"B": value})
+    assert h.releases[0].number > 2
+    release = Release(id="r", stack="s", restores=1, data=ReleaseData(volumes=(), values=saved))
+    h.put(*roll_back(h.state, release, by_hand=True)[1])
+    assert h.stored == {"A": "old", "B": "old"}
 
 
 def test_nothing_is_recorded_during_an_upgrade():

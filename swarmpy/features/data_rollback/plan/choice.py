@@ -8,10 +8,10 @@ from msgspec.structs import replace
 from swarmpy.features.data_rollback.plan.lookup import InDoubtError
 from swarmpy.features.snapshots.plan.moments import Entries, Moment, snapshot_of
 from swarmpy.features.stacks.plan.deploy import Step
-from swarmpy.features.stacks.plan.releases import coverage, held, run_once
+from swarmpy.features.stacks.plan.releases import coverage, held, run_once, variables
 from swarmpy.model.commands import RemoveService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.objects import Release, ReleaseData, ReleaseSpec, Service, VolumeRestore
+from swarmpy.model.objects import Release, ReleaseData, ReleaseSpec, Service, StoredValue, VolumeRestore
 from swarmpy.model.specs import service_view
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.nodes.status import is_active, is_reachable
@@ -164,6 +164,14 @@ def release_data(state: ClusterState, key: str, chosen: Choice, *, skips_snapsho
     restores = tuple(replace(one, id=key) for one in chosen.restores)
     snapshot = chosen.snapshot if gate_is_open(state) else ""
     return ReleaseData(volumes=restores, skips_snapshot=skips_snapshot, snapshot=snapshot)
+
+
+def saved_values(state: ClusterState, moment: Moment, target: Release) -> tuple[StoredValue, ...]:
+    """Return the stored variables of `target` that only its snapshot has."""
+    if moment.saved is None or moment.saved.release.id != target.id or not gate_is_open(state):
+        return ()
+    known = set(variables.values_of(state, target))
+    return tuple(one for one in moment.saved.values if one not in known)
 
 
 def _with_advice(moment: Moment, text: str) -> str:

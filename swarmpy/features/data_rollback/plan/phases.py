@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.data_rollback.plan import creation
 from swarmpy.features.snapshots.plan import uploads
-from swarmpy.features.stacks.plan.releases import coverage, execution, recording, steps
+from swarmpy.features.stacks.plan.releases import coverage, execution, recording, steps, variables
 from swarmpy.features.stacks.plan.releases.ledger import MAX_REASON_LENGTH, Ledger
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AdvanceData, CancelRelease, Result
@@ -82,6 +82,8 @@ def _advance(
         if release.snapshot is not None and command.data.kept:
             release = replace(release, snapshot=command.data.kept[0].id)
         ledger.apply(outdated_checkpoints(now, state, command.data.volumes))
+        release, changes = variables.roll_back(ledger.state, release, by_hand=True)
+        ledger.apply(changes)
         execution.apply_steps(ledger, replace(release, applied_at=now), admit, at_least=0)
     else:
         ledger.put(release)
@@ -119,8 +121,7 @@ def scope_of(state: ClusterState, release: Release, restores: Iterable[VolumeRes
     It names the stack if it has all of the stack's data, or if no ID is recorded by which to find it.
     """
     keys = tuple((one.name, one.target) for one in restores)
-    present = coverage.of_stack(state, release.stack)
-    is_whole = all(key in keys for key, one in present.items() if one.is_written and not one.stays)
+    is_whole = coverage.is_whole(state, release.stack, keys)
     if release.is_standalone:
         return SnapshotScope(reason="replaced", volumes=keys)
     stack = release.stack if is_whole or release.snapshot is None else ""

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.releases import held
+from swarmpy.features.stacks.plan.releases import held, variables
 from swarmpy.model.objects import Release, SnapshotScope
 from swarmpy.model.snapshots import Manifest, SavedRelease, SavedVolume, is_path
 from swarmpy.plan.problem_types import DAY, HOUR
@@ -193,4 +193,4 @@ def _release_of(state: ClusterState, stack: str, manifest: Manifest) -> SavedRel
         waiting, changes = held.survey(state, release)
         state, release = state.with_changes(changes), replace(release, held=waiting)
     specs = tuple(filter(None, map(state.release_specs.get, history.spec_ids(release))))
-    return SavedRelease(release=release, specs=specs)
+    return SavedRelease(release=release, specs=specs, values=variables.values_of(state, release))

@@ -20,7 +20,7 @@ from swarmpy.features.stacks.api.handlers import error_response, steps_response
 from swarmpy.features.stacks.plan import reading
 from swarmpy.features.stacks.plan.deploy import Difference, StackError, Step
 from swarmpy.features.stacks.plan.deploy.diff import differences
-from swarmpy.features.stacks.plan.releases import progress, rollback, route_verdict, undo, variables
+from swarmpy.features.stacks.plan.releases import coverage, progress, rollback, route_verdict, undo, variables
 from swarmpy.features.stacks.plan.settings import stored
 from swarmpy.features.stacks.streams import read_logs
 from swarmpy.model.kinds import REGISTRY
@@ -30,7 +30,9 @@ from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.roles import DEPLOY, LOGS, READ
 from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.diagnostics import earlier_failures, release_outcome
+from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.releases import history, specs
+from swarmpy.plan.releases.data import return_command
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -89,10 +91,8 @@ class ReleasesApi:
             listed[-1]["awaits_promotion"] = bool(running) and all(
                 service and awaits_promotion(now, state, service) for service in running
             )
-        user = restricted_user()
-        may_roll_back = user is None or (user.role == "deployer" and stack in user.stacks)
         for release, item in zip(releases[:-1], listed, strict=False):
-            if may_roll_back and release.state == "succeeded" and release.specs:
+            if _may_roll_back(stack) and release.state == "succeeded" and release.specs:
                 item["command"] = shlex.join(
                     ("swarmpy", "stack", "rollback", "--to", str(release.number), stack)
                 )
@@ -109,7 +109,7 @@ class ReleasesApi:
             "keeps": reading.keeps(whole, stack),
             "override": msgspec.to_builtins(stored.of(state, stack).override),
             "warnings": deployment.warnings if deployment else (),
-            "last_return": _last_return(state, stack),
+            "last_return": last_return(now, state, stack),
         }
         return render.json_response(reply | recorded)
 
@@ -209,11 +209,19 @@ def latest(state: ClusterState, stack: str) -> Release:
     raise HttpError(404, f"stack {stack} has no releases: see 'swarmpy stack ls'")
 
 
-def _last_return(state: ClusterState, stack: str) -> render.Json | None:
-    """Render which snapshot the stack last returned to, and which has the data that this replaced."""
+def _may_roll_back(stack: str) -> bool:
+    user = restricted_user()
+    return user is None or (user.role == "deployer" and stack in user.stacks)
+
+
+def last_return(now: int, state: ClusterState, stack: str) -> render.Json | None:
+    """Render which snapshot the stack last returned to, while the data that this replaced is kept."""
     release = history.last_return(state, stack)
-    if release is None or release.data is None:
+    if release is None or release.data is None or now > release.created_at + 7 * DAY:
         return None
+    key = release.snapshot if _may_roll_back(stack) else ""
+    keys = [(one.name, one.target) for one in release.data.volumes]
+    names = [] if coverage.is_whole(state, stack, keys) else sorted({name for name, _ in keys})
 
     def point(key: str | None, restores: tuple[VolumeRestore, ...]) -> render.Json | None:
         times = [one.taken_at for one in restores]
@@ -223,6 +231,8 @@ def _last_return(state: ClusterState, stack: str) -> render.Json | None:
         "release": release.number,
         "returned_to": point(release.data.snapshot, release.data.volumes),
         "replaced": point(release.snapshot, release.data.kept),
+        "command": return_command(stack, key, names) if key else "",
+        "volumes": names,
     }
 
 

@@ -9,6 +9,7 @@ from swarmpy.features.routes.api.render import routes
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.plan.status import last_complete, latest
 from swarmpy.features.snapshots.plan.store_problems import is_password_at_risk
+from swarmpy.features.stacks.api.releases import last_return
 from swarmpy.features.status.plan.findings import Finding, is_selected, parent_of, verdict
 from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.problem_types import Facts
@@ -76,7 +77,7 @@ def stack_names(state: ClusterState) -> set[str]:
     return {*map(history.stack_of, state.services), *followed, *deploying} - {""}
 
 
-def stacks(state: ClusterState, selected: str) -> list[Json]:
+def stacks(wall: int, state: ClusterState, selected: str) -> list[Json]:
     """Render the stacks, each with its latest release."""
     return [
         {
@@ -84,6 +85,7 @@ def stacks(state: ClusterState, selected: str) -> list[Json]:
             "preview_of": parent_of(state, name),
             "clone_of": state.clones[name].source if name in state.clones else "",
             "release": _release(state, name),
+            "last_return": last_return(wall, state, name),
         }
         for name in sorted(stack_names(state))
         if is_selected(state, name, selected)

@@ -170,7 +170,7 @@ class Survey:
         return {
             "time": timestamp(self._wall),
             "admin": self._is_admin,
-            "stacks": render.stacks(state, self._stack),
+            "stacks": render.stacks(self._wall, state, self._stack),
             "sites": render.sites(self._wall, state, self._stack, requests),
             "snapshot": render.snapshot(state) if self._is_admin and state.cluster else None,
         }

@@ -3,6 +3,7 @@
 import re
 import textwrap
 from collections.abc import Iterator
+from datetime import datetime
 from typing import Any
 
 from swarmpy.cli.format.human import escape_control, human_duration, parse_timestamp
@@ -35,6 +36,9 @@ def format_report(report: Json, stack: str, width: int) -> list[str]:
         facts = [*_facts(cluster), *(("Paused", f"{one['detail']}; {one['fix']}") for one in pauses)]
         blocks.append([line for title, text in facts for line in _wrap(title, text, width)])
         blocks.append(_sites(cluster, report["problems"], stack))
+        blocks += (
+            list(_last_return(cluster, one, width)) for one in cluster["stacks"] if one["name"] == stack
+        )
     for number, problem in enumerate(problems[:MAX_PROBLEMS]):
         is_detailed = number < MAX_DETAILED and problem["category"] in _DETAILED
         blocks.append(list(_problem(problem, cluster, width, detailed=is_detailed)))
@@ -144,6 +148,20 @@ def _certificate(cluster: Json, certificate: Json) -> str:
     left = parse_timestamp(certificate["not_after"]) - parse_timestamp(cluster["time"])
     days = int(left // 86400)
     return f"{days} days left" if days > 1 else f"{human_duration(left).lower()} left"
+
+
+def _last_return(cluster: Json, stack: Json, width: int) -> Iterator[str]:
+    def data_of(snapshot: Json) -> str:
+        times = (snapshot["taken_at"], cluster["time"])
+        at, now = (datetime.fromisoformat(time).astimezone() for time in times)
+        return f"the data of {at:%H:%M:%S %Z}" if at.date() == now.date() else f"the data of {at:%F %H:%M %Z}"
+
+    if last := stack.get("last_return"):
+        subject = ", ".join(last["volumes"]) or stack["name"]
+        yield from _wrap("Data", f"{subject} returned to {data_of(last['returned_to'])}", width)
+        if last["replaced"] and last["command"]:
+            yield from _wrap("", f"For {data_of(last['replaced'])}, from before that:", width)
+            yield f"{'':{MARGIN}}{escape_control(last['command'])}"
 
 
 # ---- problems

@@ -13,7 +13,7 @@ const TONES = { running: "busy", paused: "warn", promoted: "ok", aborted: "bad",
 function control(service, action, verb, effect) {
   const canary = service.canary?.active ? service.canary.id : null;
   const subject = `the ${canary === null ? "update" : "canary"} of ${service.name}`;
-  return button(verb, () =>
+  return button(service.stack, verb, () =>
     openDialog({
       title: `${verb} ${subject}?`,
       verb,

@@ -1,16 +1,33 @@
-// A stack's data: its volumes, and the dialogs that store it, return it to an earlier time, and read from it.
+// A stack's data: its volumes and snapshots, and the dialogs that take one, return to one, and read from one.
 
-import { button, perform } from "../actions.js";
-import { download } from "../api.js";
-import { card, fullTime, Listing, loading, muted, notice, table } from "../components.js";
+import { button, deploys, perform } from "../actions.js";
+import { download, request } from "../api.js";
+import {
+  card,
+  checking,
+  command,
+  errorLine,
+  fullTime,
+  Listing,
+  loading,
+  muted,
+  none,
+  notice,
+  table,
+} from "../components.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { bytes, capitalize, zone } from "../format.js";
-import { byName, load, may, refresh, where } from "../store.js";
+import { bytes, capitalize, dayAndTime, prose, toDate } from "../format.js";
+import { byName, load, may, poll, refresh, store, where } from "../store.js";
+import { progressRows } from "./releases.js";
+import { status } from "./snapshots.js";
 import { COLUMNS, keyOf, lastSnapshot, pollVolumes } from "./volumes.js";
 
+const BUSY_INTERVAL = 3000;
+const PAGE_SIZE = 10;
 const ACTIONS = { create: "is added", update: "changes", remove: "is removed" };
 const pathOf = (stack) => `stacks/${encodeURIComponent(stack)}`;
+const dataOf = (snapshot) => `the data of ${dayAndTime(toDate(snapshot.taken_at))}`;
 
 /** Return a field in which the user types the stack's name, and a function that tells whether they have. */
 function confirmation(stack) {
@@ -28,7 +45,7 @@ function confirmation(stack) {
   return [field, () => typed === stack];
 }
 
-function planDetails({ target, volumes, changes, notes }) {
+function planDetails({ target, volumes, variables, changes, notes }) {
   const changed = changes.filter(({ action }) => action in ACTIONS);
   return [
     h("p", `The stack stops, and returns to release ${target} and to this data. What was written since is set aside.`),
@@ -37,34 +54,43 @@ function planDetails({ target, volumes, changes, notes }) {
       volumes.map((volume) => [h("span.breakable", volume.name), fullTime(volume.taken_at), bytes(volume.size)]),
     ),
     changed.map(({ kind, name, action }) => h("p", h("strong", `${capitalize(kind)} ${name}`), ` ${ACTIONS[action]}.`)),
-    notes.map((note) => notice("warn", capitalize(note))),
+    variables.length > 0 && h("p", "Stored variables that return: ", h("strong", variables.join(", "))),
+    notes.map((note) => notice("warn", prose(note))),
   ];
 }
 
-/** Show the plan of a rollback with data, and begin it. `time` has `to` or `snapshot`; without it, the user picks one. */
-export function returnWithData(stack, time) {
+/** Keep a dialog open on the release that returns the data, which goes on if that is closed. */
+function followReturn(stack, snapshot, history, number) {
+  function body() {
+    const release = history.data?.releases.find((one) => one.number === number) ?? { state: "running" };
+    if (release.state === "running") return [h("p", "This goes on if you close the page."), progressRows(release)];
+    const outcome = `${stack} has ${release.has_replaced_data ? "" : "not "}returned to ${dataOf(snapshot)}.`;
+    const tone = release.state === "succeeded" ? "ok" : "bad";
+    return h("div", { role: "status" }, notice(tone, outcome, " ", release.reason && prose(release.reason)));
+  }
+  openDialog({ title: `Return of ${stack}`, body });
+}
+
+function returnTo(stack, snapshot, history) {
   const path = `${pathOf(stack)}/data-rollback`;
-  const picks = !time;
   const [field, isConfirmed] = confirmation(stack);
-  let plan = time && load(`${path}/plan`, time);
-  const onchange = ({ target: { value } }) => {
-    time = value && { at: new Date(value) / 1000 };
-    plan = time && load(`${path}/plan`, time);
-    refresh();
-  };
-  const picker = () => h("label.field.wide", `Time, in ${zone()}`, h("input", { type: "datetime-local", onchange }));
-  const details = () => (plan.data ? [planDetails(plan.data), field()] : loading(plan.error));
+  const plan = load(`${path}/plan`, { snapshot: snapshot.id });
   openDialog({
-    title: `Return ${stack} with its data?`,
+    title: `Return ${stack} to ${dataOf(snapshot)}?`,
     verb: "Return",
     danger: true,
-    body: () => [picks && picker(), plan && details()],
-    isReady: () => Boolean(plan?.data) && isConfirmed(),
-    submit: () => perform(path, { ...time, current: plan.data.current }, `Returning ${stack} with its data`),
+    wording: prose,
+    body: () => (plan.data ? [planDetails(plan.data), field()] : checking(plan.error)),
+    isReady: () => Boolean(plan.data) && isConfirmed(),
+    progress: () => "Checking the snapshot…",
+    async submit() {
+      const { release } = await request(path, { snapshot: snapshot.id, current: plan.data.current });
+      followReturn(stack, snapshot, history, release);
+    },
   });
 }
 
-export function downloadFile(stack, snapshot) {
+function downloadFile(stack, snapshot) {
   const services = where("services", "stack", stack).toSorted(byName);
   let received = 0;
   const onProgress = (size) => {
@@ -75,7 +101,7 @@ export function downloadFile(stack, snapshot) {
     title: "Download a file",
     verb: "Download",
     body: () => [
-      h("p", "As it was at ", fullTime(snapshot.taken_at ?? snapshot.started_at), ". A folder comes as a tar archive."),
+      h("p", "As it was at ", fullTime(snapshot.taken_at), ". A folder comes as a tar archive."),
       h(
         "label.field.wide",
         "Service",
@@ -130,23 +156,89 @@ const SNAPSHOT_COLUMN = {
   cell: ({ snapshot }) => lastSnapshot(snapshot && { ...snapshot, command: "" }),
 };
 
-/** Return a function that renders the stack's data. It takes the stack that this one is a clone of, if any. */
-export function stackData(stack, signal, releases) {
-  const { result, withSizes } = pollVolumes(signal, releases.snapshotVersion);
-  const listing = new Listing("volumes");
-  const columns = [...COLUMNS, ...(may("deploy") ? [SNAPSHOT_COLUMN] : [])];
-  return (source) => {
-    const names = new Set(where("services", "stack", stack).map((service) => service.name));
-    const volumes = result.data?.volumes.filter((volume) => volume.services.some((name) => names.has(name)));
-    const hasSource = Boolean(source) && where("services", "stack", source).length > 0;
-    const actions = h(
+function snapshotColumns(stack, history) {
+  const reason = (snapshot) => [
+    h("div.breakable", capitalize(snapshot.reason)),
+    snapshot.state !== "complete" && status(snapshot),
+    !snapshot.ended_at && snapshot.progress && h("div.muted", capitalize(snapshot.progress)),
+    snapshot.errors.map((error) => errorLine(prose(error))),
+  ];
+  const actions = (snapshot) => [
+    h(
       "div.actions",
-      button("Take a snapshot", () => takeSnapshot(stack, releases.snapshotRequested)),
-      button("Return to a time", () => returnWithData(stack)),
-      button("Refresh the clone", () => refreshClone(stack, source), hasSource),
-    );
-    if (!volumes) return card("Data", null, loading(result.error));
-    const whenEmpty = h("p.padded", muted("It has no volume."));
-    return card("Data", actions, listing.table(withSizes(volumes), { columns, key: keyOf, whenEmpty }));
+      button(stack, "Return", () => returnTo(stack, snapshot, history), snapshot.returnable),
+      snapshot.commands.length > 0 &&
+        button(stack, "Download a file", () => downloadFile(stack, snapshot), Boolean(snapshot.restic_id)),
+    ),
+    (!snapshot.returnable || store.session.read_only) && snapshot.commands.map((text) => h("div", command(text))),
+  ];
+  return [
+    { title: "Time", cell: (snapshot) => h("strong", fullTime(snapshot.taken_at)) },
+    { title: "Reason", cell: reason },
+    { title: "Release", cell: (snapshot) => snapshot.release ?? none() },
+    { title: "Actions", cell: actions },
+  ];
+}
+
+/** Return functions that render the parts of a stack's page that concern its data. */
+export function stackData(stack, signal, { history, latest }) {
+  let stored = null;
+  let requested = 0;
+
+  /** Listing them makes the manager read the repository, so that is rare unless something is under way. */
+  function snapshots() {
+    const isRunning = () => stored?.data?.snapshots.some(({ state }) => state === "queued" || state === "running");
+    const tick = () => isRunning() && Math.floor(Date.now() / BUSY_INTERVAL);
+    const version = () => [latest()?.number, latest()?.state, requested, tick()].join();
+    if (history.data && deploys(stack))
+      stored ??= poll(`${pathOf(stack)}/snapshots`, signal, { interval: 60_000, version });
+    return stored ?? {};
+  }
+
+  const { result, withSizes } = pollVolumes(signal, () => stored?.data?.snapshots.map(({ state }) => state).join());
+  const volumeListing = new Listing("volumes");
+  const snapshotListing = new Listing("snapshots", PAGE_SIZE);
+  const columns = [...COLUMNS, ...(may("deploy") ? [SNAPSHOT_COLUMN] : [])];
+  const nothing = (text) => h("p.padded", muted(text));
+  return {
+    /** `source` is the stack that this one is a clone of, if any. */
+    volumes(source) {
+      const names = new Set(where("services", "stack", stack).map((service) => service.name));
+      const volumes = result.data?.volumes.filter((volume) => volume.services.some((name) => names.has(name)));
+      if (!volumes) return card("Data", null, loading(result.error));
+      const hasSource = Boolean(source) && where("services", "stack", source).length > 0;
+      return card(
+        "Data",
+        button(stack, "Refresh the clone", () => refreshClone(stack, source), hasSource && deploys(source)),
+        volumeListing.table(withSizes(volumes), { columns, key: keyOf, whenEmpty: nothing("It has no volume.") }),
+      );
+    },
+    snapshots() {
+      if (!deploys(stack)) return null;
+      const { data, error } = snapshots();
+      const problem = error ?? data?.error;
+      const options = { columns: snapshotColumns(stack, history), whenEmpty: nothing("None has its data.") };
+      return card(
+        "Snapshots",
+        button(stack, "Take a snapshot", () => takeSnapshot(stack, () => (requested += 1)), Boolean(data)),
+        data ? snapshotListing.table(data.snapshots.toReversed(), options) : !error && loading(),
+        problem && h("footer", errorLine(prose(problem))),
+      );
+    },
+    /** Say which data the stack has returned to, for as long as the data from before that is kept. */
+    returned() {
+      const { returned_to: past, replaced, volumes, command: undo } = history.data?.last_return ?? {};
+      if (!past) return null;
+      const listed = snapshots().data?.snapshots;
+      const before = replaced && listed?.find(({ id }) => id.startsWith(replaced.id));
+      if (replaced && listed && !before) return null;
+      const offer = () => returnTo(stack, before, history);
+      return h(
+        "div.toolbar",
+        h("div.grow", notice("warn", `Returned ${volumes.join(", ")} to ${dataOf(past)}.`)),
+        volumes.length > 0 && undo && command(undo),
+        before && button(stack, `Return to ${dataOf(before)}, from before that`, offer, !volumes.length),
+      );
+    },
   };
 }

@@ -37,7 +37,7 @@ function siteCard(stack, { data, error }, revert) {
   const row = (problem) => problemRow({ ...problem, action: isFailedValue(stack)(problem) && revert });
   return card(
     "Site",
-    button(label, () => setMaintenance(stack, !isOn), data.sites.length > 0),
+    button(stack, label, () => setMaintenance(stack, !isOn), data.sites.length > 0),
     h(
       "div.padded",
       data.sites.length > 0 && inline(data.sites.map(siteLink)),
@@ -57,23 +57,26 @@ export function stackView({ id, signal }) {
   const site = poll(`stacks/${encodeURIComponent(id)}/site`, signal, { interval: INTERVAL, version });
   const releases = stackReleases(id, signal);
   const data = stackData(id, signal, releases);
-  const variables = stackVariables(id, signal, releases.number, () => site.data?.problems.find(isFailedValue(id)));
+  const variables = stackVariables(id, signal, releases, () => site.data?.problems.find(isFailedValue(id)));
   const listing = new Listing("services");
   return () => {
     const { services, status, running, total } = stackNamed(id);
-    const stored = releases.isFollowed() && may("read-values") && variables();
+    const isFollowed = Boolean(releases.history.data?.follow);
+    const stored = isFollowed && may("read-values") && variables();
     if (!services.length) {
-      if (releases.isFollowed()) return [pageHeader({ title: id, parent: "stacks" }), releases.follow(), stored];
-      return releases.latest() || empty("stacks", "No such stack", "It may have been removed.");
+      if (isFollowed) return [pageHeader({ title: id, parent: "stacks" }), releases.follow(), stored];
+      return releases.progress() || empty("stacks", "No such stack", "It may have been removed.");
     }
     const subtitle = `${count(services.length, "service")} · ${number(running)} of ${count(total, "task")} running`;
     return [
       pageHeader({ title: id, parent: "stacks", status, subtitle, actions: [listing.filterBox(), releases.button()] }),
-      releases.latest(),
+      releases.progress(),
+      data.returned(),
       siteCard(id, site, releases.revertButton()),
       releases.follow(),
       servicesTable(listing, services, STACK_COLUMNS),
-      data(site.data?.clone_of),
+      data.volumes(site.data?.clone_of),
+      data.snapshots(),
       stored,
       releases.card(),
     ];

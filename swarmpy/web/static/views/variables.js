@@ -15,14 +15,15 @@ const TEXT = { autocomplete: "off", autocapitalize: "none", spellcheck: "false" 
  * Return a function that renders the variables. They are first loaded when it is called. `failure()` returns the
  * problem of values that have failed and are still stored, if there is one.
  */
-export function stackVariables(stack, signal, latestRelease, failure) {
+export function stackVariables(stack, signal, { history, latest }, failure) {
   const base = `stacks/${encodeURIComponent(stack)}/variables`;
   const listing = new Listing("variables");
   let changes = 0;
   let result = null;
-  const version = () => [changes, latestRelease()].join(); // a rollback changes them too
+  const version = () => [changes, latest()?.number, latest()?.state].join(); // a rollback changes them too
   const change = (verb, body, message) => perform(`${base}/${verb}`, body, message).then(() => (changes += 1));
 
+  const isOwn = () => !history.data.follow.preview_of; // previews share theirs
   const failureNotice = () => failure() && notice("warn", capitalize(failure().detail), ".");
 
   function set({ name, path } = { path: "" }) {
@@ -72,8 +73,8 @@ export function stackVariables(stack, signal, latestRelease, failure) {
   const actions = (row) =>
     h(
       "div.actions",
-      button("Change", () => set(row)),
-      button("Remove", () => remove(row)),
+      button(stack, "Change", () => set(row), isOwn()),
+      button(stack, "Remove", () => remove(row), isOwn()),
     );
   const columns = [
     { title: "Name", cell: (row) => mono(row.name), sort: (row) => row.name },
@@ -90,7 +91,7 @@ export function stackVariables(stack, signal, latestRelease, failure) {
     const content = result.data ? listing.table(result.data.variables, options) : loading(result.error);
     return card(
       "Variables",
-      button("Add a variable", () => set()),
+      button(stack, "Add a variable", () => set(), isOwn()),
       content,
     );
   };

@@ -20,7 +20,7 @@ def start(
     author = history.author_of(state, caller)
     release = replace(command.release, author=author, user_id=user.id if user else "")
     ledger = Ledger(now, state)
-    if release.restores and release.data is None:
+    if release.data is None:
         release, changes = variables.roll_back(state, release, by_hand=True)
         ledger.apply(changes)
     execution.start(ledger, release, admit, command.follows)

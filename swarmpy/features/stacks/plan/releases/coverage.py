@@ -3,7 +3,7 @@
 The rollback and everything that prints its command ask here, so that no printed command is refused.
 """
 
-from collections.abc import Iterator, Mapping, Set
+from collections.abc import Collection, Iterator, Mapping, Set
 from dataclasses import dataclass
 
 from swarmpy.model import storage
@@ -43,6 +43,11 @@ class Data:
 def of_stack(state: ClusterState, stack: str, earlier: Set[Key] = frozenset()) -> dict[Key, Data]:
     """Return what the stack mounts, also on network storage, and what an `earlier` release wrote to."""
     return _of_members(state, stack, history.service_names(state, stack), earlier)
+
+
+def is_whole(state: ClusterState, stack: str, keys: Collection[Key]) -> bool:
+    """Return whether these volumes and folders are all of the stack's data."""
+    return all(key in keys for key, one in of_stack(state, stack).items() if one.is_written and not one.stays)
 
 
 def of_service(state: ClusterState, service: Service) -> dict[Key, Data]:

@@ -48,6 +48,7 @@ def _needed(state: ClusterState, releases: list[Release]) -> set[str]:
     if (last := history.last_return(state, latest.stack)) and state.at < last.created_at + data.LIFETIME:
         targets.append(last)  # it names the snapshot of what it has replaced
     kept = [latest, *filter(None, targets)]
-    with_values = [one for item in kept for _, one in variables.first_changes(state, item).values()]
+    changes = (variables.first_changes(state, item.stack, item.number) for item in kept)
+    with_values = [release for by_key in changes for _, release in by_key.values()]
     baselines = [history.baseline(state, item) for item in kept if is_followed(state, latest.stack)]
     return {item.id for item in (*kept, *baselines, *with_values) if item}

@@ -76,17 +76,30 @@ def changed(old: Follow, new: Follow, author: str) -> Follow:
     return replace(new, undeployed=tuple(undeployed))
 
 
-def first_changes(state: ClusterState, target: Release) -> dict[Key, tuple[StoredValue, Release]]:
-    """Return the values of `target` that later releases have changed, each with the first that did."""
-    later = (one for one in reversed(history.releases_of(state, target.stack)) if one.number > target.number)
+def first_changes(state: ClusterState, stack: str, number: int) -> dict[Key, tuple[StoredValue, Release]]:
+    """Return the values of a release that later ones have changed, each with the first that did."""
+    later = (one for one in reversed(history.releases_of(state, stack)) if one.number > number)
     return {value.key: (value, release) for release in later for value in release.earlier_values}
 
 
-def _rolled_back(state: ClusterState, follow: Follow, target: Release, *, by_hand: bool) -> Follow:
-    """Return the stack's object once it runs with the values of `target`."""
+def _of_release(state: ClusterState, follow: Follow, number: int) -> _Values:
+    changes = first_changes(state, follow.id, number).values()
+    return _by_key([*_running(follow).values(), *(value for value, _ in changes)])
+
+
+def values_of(state: ClusterState, release: Release) -> tuple[StoredValue, ...]:
+    """Return the values that a release ran with. A snapshot keeps them, because the undo log expires."""
+    follow = state.follows.get(release.stack)
+    values = _of_release(state, follow, release.number).values() if follow else ()
+    return tuple(one for one in values if one.value is not None)
+
+
+def _rolled_back(
+    state: ClusterState, follow: Follow, number: int, saved: Iterable[StoredValue], *, by_hand: bool
+) -> Follow:
+    """Return the stack's object once it runs with the values of a release, and those `saved` with it."""
     assert follow.settings is not None
-    running = _running(follow)
-    running.update((key, value) for key, (value, _) in first_changes(state, target).items())
+    running = _by_key([*_of_release(state, follow, number).values(), *saved])
     stored = _stored(follow)
     waiting = {one.running.key: one for one in follow.undeployed}
     author = history.releases_of(state, follow.id)[-1].author
@@ -100,24 +113,24 @@ def _rolled_back(state: ClusterState, follow: Follow, target: Release, *, by_han
     return replace(follow, settings=_with_stored(follow.settings, stored), undeployed=tuple(undeployed))
 
 
-def returned_by(state: ClusterState, target: Release) -> list[str]:
+def returned_by(state: ClusterState, target: Release, saved: Iterable[StoredValue] = ()) -> list[str]:
     """Name the stored variables and files that a rollback by hand to `target` returns."""
     follow = state.follows.get(target.stack)
     if follow is None or follow.settings is None:
         return []
-    after = _rolled_back(state, follow, target, by_hand=True)
+    after = _rolled_back(state, follow, target.number, saved, by_hand=True)
     return [one.label for one in _differing(_stored(follow), _stored(after))]
 
 
 def roll_back(state: ClusterState, release: Release, *, by_hand: bool) -> tuple[Release, list[Put]]:
-    """Return a rollback that is about to start with its undo log, and the change of the stored variables.
+    """Return a rollback whose steps are due with its undo log, and the change of the stored variables.
 
     An automatic rollback leaves them as they are, because they may not be why the release has failed.
     """
     follow = state.follows.get(release.stack)
-    if follow is None or follow.settings is None:
+    if follow is None or follow.settings is None or not release.restores:
         return release, []
-    target = Release(id="", stack=release.stack, number=release.restores)  # only a snapshot may still have it
-    after = _rolled_back(state, follow, target, by_hand=by_hand)
+    saved = release.data.values if release.data else ()
+    after = _rolled_back(state, follow, release.restores, saved, by_hand=by_hand)
     release = replace(release, earlier_values=_differing(_running(follow), _running(after)))
     return release, [Put(after, "variables rolled back")] if after != follow else []
