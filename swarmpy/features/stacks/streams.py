@@ -23,7 +23,6 @@ from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
 from swarmpy.plan.admission import release_data
 from swarmpy.plan.admission.tasks import MAX_PATH_LENGTH
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams import external_volumes, kept_data
 from swarmpy.streams.calls import OpenStream, call_node
@@ -229,7 +228,7 @@ async def with_snapshot(
     kept = await kept_data.before_release(control, need)
     last = [step for step in steps if step.kind == "service" and step.command][-1]
     notes: list[str] = []
-    if kept.volumes and need.scope.release > history.first_number(state, need.scope.stack) and not rollback:
+    if kept.volumes and not rollback:
         notes += _undo_notes(await control.read_state(), need.scope.stack, kept)
     reported = replace(last, notes=(*last.notes, *notes), warnings=(*last.warnings, *kept.warnings))
     return [reported if step is last else step for step in steps]

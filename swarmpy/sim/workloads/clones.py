@@ -10,7 +10,7 @@ from swarmpy.sim.workloads.shops import Code, Shop
 
 CLONE = "trial"
 """The name of the clone, which the deployer has too."""
-_WAY_BACK = re.compile(rf"swarmpy stack rollback --data --to \d+ {CLONE}")
+_WAY_BACK = re.compile(rf"swarmpy stack rollback --data --(?:to \d+|at \w+) {CLONE}")
 
 
 @dataclass(frozen=True, slots=True)

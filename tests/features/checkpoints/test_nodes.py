@@ -314,3 +314,30 @@ def test_an_earlier_releases_checkpoint_of_some_of_the_data_returns_if_no_snapsh
         assert cluster.content("shop") == {"data": b"old", "shared": b"new"}
 
     run(script)
+
+
+def test_a_first_release_on_existing_data_prints_its_snapshot():
+    async def script(cluster):
+        assert "--data" not in await cluster.deploy("shop", forge("app:1"))
+        await cluster.cli("stack rm shop")
+        await asyncio.sleep(30)
+        output = await migrate(cluster, partial(cluster.deploy, "shop", forge("app:2")))
+        quiet(cluster)
+        await cluster.cli(re.search("swarmpy stack rollback --data --at .*", output)[0])
+        assert cluster.content("shop") == {"data": b"old"}
+
+    run(script)
+
+
+def test_an_overwritten_clone_prints_the_snapshot_of_its_data():
+    async def script(cluster):
+        await cluster.deploy("shop", forge("app:1"))
+        cluster.write(b"rows")
+        await cluster.cli("stack clone -q shop trial")
+        cluster.write(b"own", "trial")
+        output = await cluster.cli("stack clone -q --overwrite shop trial")
+        assert cluster.content("trial") == {"data": b"rows"}
+        await cluster.cli(re.search("swarmpy stack rollback --data --at .*", output)[0])
+        assert cluster.content("trial") == {"data": b"own"}
+
+    run(script)

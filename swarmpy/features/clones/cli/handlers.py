@@ -35,9 +35,15 @@ def clone(parsed: ParsedArgs) -> int:
     report.print_steps(result["steps"])
     echo_lines(map(escape_control, _describe(source, target, result)))
     sys.stdout.flush()  # a pipe must get the password even if the wait is killed
-    if parsed.get_bool("detach"):
-        return 0
-    release, _ = releases.wait(client, target, result["release"], quiet=quiet)
+    undo = result.get("undo")
+    try:
+        if parsed.get_bool("detach"):
+            return 0
+        release, _ = releases.wait(client, target, result["release"], quiet=quiet)
+        undo = undo and releases.undo_of(target, release, undo)
+    finally:  # also if the wait is interrupted, when the snapshot's ID is not known yet
+        if undo:
+            echo(escape_control(f"To get the clone's earlier data back: {undo}"))
     if release["state"] != "succeeded":
         raise CommandError(escape_control(_failure(target, release, result)))
     echo(f"Stack {target} is a clone of {source}, and is running")
@@ -58,8 +64,6 @@ def _describe(source: str, target: str, result: dict[str, Any]) -> Iterator[str]
         yield f"The tasks of {target} reach the internet and the nodes, with the credentials of {source}."
     if result["readers"]:
         yield f"These users of {target} get the data and secrets of {source}: {', '.join(result['readers'])}"
-    if "undo" in result:
-        yield f"To get the clone's earlier data back: {result['undo']}"
     if "password" in result:
         yield from (f"Address: {url}" for url in result["urls"])
         yield f"Its routes need the user {result['user']} and this password, which is not shown again:"

@@ -184,12 +184,18 @@ def _await_rollback(client: Client, name: str, reply: dict[str, Any], parsed: Pa
     ids = [step["id"] for step in reply["steps"] if step["kind"] == "service"]
     with outages_first(client, ids):
         release = wait(client, name, reply["release"], quiet=parsed.get_bool("quiet"))[0]
-        if undo and release.get("has_replaced_data"):
-            if key := release.get("snapshot"):
-                undo = shlex.join((*_RETURN, short_id(key), name, *parsed.args[1:]))
+        if undo := undo and undo_of(name, release, undo, *parsed.args[1:]):
             echo(escape_control(f"To return to the present: {undo}"))
         _check(name, release)
     echo(f"Release {reply['release']} succeeded: stack {name} is back at release {reply['target']['number']}")
+
+
+def undo_of(name: str, release: Release, by_number: str, *volumes: str) -> str:
+    """Return the command that brings back the data which a release has replaced, or "" if it has not."""
+    if not release.get("has_replaced_data"):
+        return ""
+    key = release.get("snapshot")
+    return shlex.join((*_RETURN, short_id(key), name, *volumes)) if key else by_number
 
 
 def _describe_data(data: dict[str, Any]) -> Iterator[str]:

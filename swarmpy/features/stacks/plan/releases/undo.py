@@ -56,7 +56,9 @@ def before_release(state: ClusterState, stack: str, snapshot_id: str) -> Iterato
     """Yield what a deployment prints about its snapshot. After a failure, that has the damage."""
     own = data.return_command(stack, snapshot_id)
     failure = data.unrepaired_failure(state, stack)
-    if failure is None or not (earlier := command(state, failure)):
+    if not (history.latest(state, stack) or history.service_names(state, stack)):
+        yield f"to get the data from before this release back: {own}"
+    elif failure is None or not (earlier := command(state, failure)):
         yield f"to undo this release with its data: {own}"
     elif state.at - failure.created_at > MAX_DEFAULT_AGE:
         yield f"to undo this release with its data, as of {saved.short_time(state.at)}: {own}"
