@@ -48,7 +48,7 @@ def _release_of(state: ClusterState, checkpoint: Checkpoint) -> Release | None:
 
 def of_replaced(now: int, state: ClusterState, checkpoint: Checkpoint) -> list[Change]:
     """Return the snapshot of the data that a restore has set aside. An abandoned one may have only some."""
-    if not checkpoint.suffix.isdecimal():
+    if not checkpoint.suffix.isdecimal() or checkpoint.replaced_id in state.snapshots:
         return []
     scope = SnapshotScope(reason="replaced", volumes=checkpoint.keys)
     run = uploads.of_copies(state, checkpoint.replaced_id, scope, int(checkpoint.suffix), now)
