@@ -6,6 +6,8 @@ import re
 import pytest
 
 from swarmpy.cli.main import main
+from swarmpy.cli.parser.definitions import ParsedArgs
+from swarmpy.features.stacks.cli.deploy import add_temporary
 from tests.features.stacks.api_harness import finish, stack
 from tests.features.stacks.deploy_command import deploy
 
@@ -129,6 +131,17 @@ async def test_a_new_stack_without_a_way_in_stops_until_its_owner_chooses(rig, d
     assert await swarmpy(rig, *command.split()) == 0
     assert (await deploy(text=CLOUD))[0] == 0
     assert published(rig) == expected
+
+
+async def test_the_dependencies_of_a_run_do_not_make_a_stack_deployed(rig, deploy, tmp_path):
+    text = CLOUD.replace("}}", "}, shell: {image: 'app:1', depends_on: [web], profiles: [tools]}}")
+    (tmp_path / "run.yaml").write_text(text)
+    flags = ParsedArgs(("run",), f"unix://{rig.socket}")
+    flags.args, flags.values = ["shop"], {"compose-file": [str(tmp_path / "run.yaml")]}
+    await asyncio.to_thread(add_temporary, flags, "shell")
+    assert rig.control.current.service_named("shop_web")
+    code, output = await deploy(text=text)
+    assert (code, "neither a port nor a route" in output) == (1, True)
 
 
 @pytest.mark.parametrize(

@@ -33,7 +33,7 @@ def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
     is_routed = bool(routed_services(owner, services)) or _runs_with_route(owner, commit)
     was_routed = is_routed or owner.state.follows[owner.stack].has_closed_ports or has_had_route(owner)
     closes = is_chosen(owner.state, CLOSED_PORTS, owner.stack)
-    closes |= not owner.own_services and bool(private_ports(owner, services))
+    closes |= not ports.was_deployed(owner) and bool(private_ports(owner, services))
     listed = []
     for spec in services:
         view = service_view(compact_json(spec))

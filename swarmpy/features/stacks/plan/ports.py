@@ -63,10 +63,19 @@ def private_ports(owner: Owner, specs: Sequence[ServiceSpec]) -> PrivatePorts:
     return ports
 
 
+def was_deployed(owner: Owner) -> bool:
+    """Return whether the stack has more than what `swarmpy run` adds, which has no ports or routes."""
+    releases = history.releases_of(owner.state, owner.stack)
+    is_complete = bool(releases) and releases[0].number == history.first_number(owner.state, owner.stack)
+    if is_complete and all(one.source == "api" for one in releases):
+        return any(one.view.ports or one.view.routes for one in owner.own_services)
+    return bool(owner.own_services)
+
+
 def check_way_in(owner: Owner, ports: PrivatePorts, obstacles: Obstacles) -> None:
     """Stop a new stack that would lose these `private_ports`, until its owner has chosen."""
     state = owner.state
-    is_settled = owner.own_services or owner.stack in state.clones or not gate_is_open(state)
+    is_settled = was_deployed(owner) or owner.stack in state.clones or not gate_is_open(state)
     if not ports or is_settled or is_chosen(state, CLOSED_PORTS, owner.stack):
         return
     spec, port = ports[0]
