@@ -178,9 +178,8 @@ async def before_release(control: Control, need: Need) -> Kept:
     failing = [entry for key, entry in entries.items() if entry.error and key in need.scope.volumes]
     kept = await keep(control, need.scope, RELEASE_WAIT, need.required, failing)
     state = await control.read_state()
-    failed = sorted(
-        kept.errors.keys() & need.required.keys() - kept.unread - local_copies.after_failures(state)
-    )
+    lacking = {key for key, error in kept.errors.items() if error != saved.MISSING}  # nothing is left to lose
+    failed = sorted(lacking & need.required.keys() - kept.unread - local_copies.after_failures(state))
     if failed:
         service = min(need.required[failed[0]])
         cure = f"add the label {RELEASE_LABEL}=optional to service {service}"

@@ -21,6 +21,7 @@ Key = uses.Key
 MAX_QUIET_COPY = 2 << 30
 """Before a release, a volume up to this size is copied even if nothing writes to it."""
 LOST = "no node of the cluster has its snapshots any more"
+MISSING = "it is gone from its node, although a service needs it: restore it with 'swarmpy snapshot restore'"
 
 
 def repositories(state: ClusterState) -> list[Repository]:

@@ -29,6 +29,7 @@ from swarmpy.plan.volumes.saved import history
 from swarmpy.ports import VolumeError
 from swarmpy.ports.audit import current_caller
 from swarmpy.sim.fakes.snapshots.restic import SimLiveVolumes, frozen_containers
+from swarmpy.sim.fakes.volumes import SimVolumes
 from swarmpy.streams.kept_data import copy_ahead
 from tests.features.snapshots.stack_specs import spec_of
 from tests.node.cluster_harness import ClusterHarness
@@ -600,4 +601,21 @@ def test_with_snapshots_turned_off_the_node_keeps_what_a_command_replaces(shop, 
         assert (key, node) == (snapshot.id[:12], "w1")
         assert shop.restic.directories[f"/w1/data@{snapshot.copy}"].startswith(before)
 
+    run(shop, scenario)
+
+
+def test_a_release_goes_on_without_a_volume_that_is_gone_but_its_snapshot_says_so(shop):
+    async def without_wal(self, name=""):
+        return [one for one in await find(self, name) if one.name != "wal"]
+
+    async def scenario():
+        await shop.release("shop_db", volume="data,wal")
+        await asyncio.sleep(30)
+        shop.monkeypatch.setattr(SimVolumes, "find", without_wal)
+        (warning,), _ = await shop.release("shop_job", job=True)
+        assert "wal on node w1: it is gone" in warning
+        await asyncio.sleep(10)
+        assert [one.state for one in await shop.scoped()] == ["partial"]
+
+    find = SimVolumes.find
     run(shop, scenario)

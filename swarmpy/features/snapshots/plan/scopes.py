@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan.exclusion import excluded_names
-from swarmpy.features.snapshots.plan.selection import MISSING, Selection, select
+from swarmpy.features.snapshots.plan.selection import Selection, select
 from swarmpy.model.objects import Snapshot, SnapshotSettings, VolumeSnapshot
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.nodes import sickness
@@ -11,7 +11,7 @@ from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.releases.history import service_names
 from swarmpy.plan.volumes import uses
 from swarmpy.plan.volumes.restores import is_restoring
-from swarmpy.plan.volumes.saved import Key, history, without_snapshot
+from swarmpy.plan.volumes.saved import MISSING, Key, history, without_snapshot
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -95,7 +95,9 @@ def select_within(
     selection = select(state, settings, listings, run)
     unnamed = {key for key in mounts_of(state, run) if selection.left_out.get(key) == "unnamed"}
     errors = ((key, error) for key, error in selection.errors.items() if key in run.keys or key in unnamed)
-    selection.errors = {key: error for key, error in errors if error != MISSING or reason == "request"}
+    selection.errors = {
+        key: error for key, error in errors if error != MISSING or reason in ("request", "release")
+    }
     failed = {node_id: text for node_id, text in listings.items() if isinstance(text, str)}
     selection.errors |= {
         key: failed[key[1]] for key in run.keys if key[1] in failed and key not in selection.excluded

@@ -24,10 +24,9 @@ from swarmpy.plan.volumes.copies import is_replaceable
 from swarmpy.plan.volumes.data import classify
 from swarmpy.plan.volumes.mounts import is_local, record_of, task_volumes, user_of
 from swarmpy.plan.volumes.restores import is_restoring
-from swarmpy.plan.volumes.saved import Key, data_of, taken_over, volume_entries
+from swarmpy.plan.volumes.saved import MISSING, Key, data_of, taken_over, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
-MISSING = "it is gone from its node, although a service needs it: restore it with 'swarmpy snapshot restore'"
 ROLLING_BACK = "a rollback is replacing the data of its stack"
 LACKS: dict[LeftOut, str] = {
     "size": "it is over 10 GB: name it in 'swarmpy snapshot configure' with --include, or with --exclude",
