@@ -1,7 +1,7 @@
 """Which releases may have changed their stack's data, and the command that returns to a snapshot."""
 
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.labels import cron
@@ -54,6 +54,15 @@ def has_run(state: ClusterState, release: Release) -> bool:
     if release.source == "rollback" or release.data or release.started_nothing:
         return False
     return may_change_data(state, release)
+
+
+def has_changed_other_data(state: ClusterState, stack: str, number: int, names: Container[str]) -> bool:
+    """Return whether a release after `number` may have changed data outside the volumes `names`."""
+    for release in (one for one in history.releases_of(state, stack) if one.number > number):
+        replaced = release.data.volumes if release.data and release.has_replaced_data else ()
+        if has_run(state, release) or any(one.name not in names for one in replaced):
+            return True
+    return False
 
 
 def unrepaired_failure(state: ClusterState, stack: str, before: int | None = None) -> Release | None:

@@ -11,6 +11,7 @@ from swarmpy.api.render import timestamp
 from swarmpy.features.data_rollback.api import DataRollbackApi
 from swarmpy.features.snapshots.plan.problems import lost_copies
 from swarmpy.features.snapshots.port.restic import ResticError
+from swarmpy.features.stacks.api.releases import last_return
 from swarmpy.features.stacks.plan.releases import coverage
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.specs import SECOND
@@ -292,7 +293,9 @@ def test_the_undo_of_a_restore_runs_no_old_code_on_data_that_was_migrated_since(
         quiet(cluster)
         undo = re.search("the present: (.*)", await cluster.cli("service restore shop_web"))[1]
         await cluster.cli(f"{undo} --plan")
+        assert last_return(cluster.state.at, cluster.state, "shop")["command"] == undo
         await cluster.deploy("shop", file("app:1", "side:3"))
+        assert not last_return(cluster.state.at, cluster.state, "shop")["command"]
         for command in (undo, "stack rollback --data --to 2 shop"):
             assert "the snapshot lacks volume shop_shared" in await cluster.cli(command, code=1)
         assert [one.image for _, one in cluster.containers("shop", "side")] == ["side:3"]

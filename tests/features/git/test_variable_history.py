@@ -1,10 +1,12 @@
 """What releases and rollbacks do to a followed stack's stored variables."""
 
 import random
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.data_rollback.plan.choice import saved_values
 from swarmpy.features.git.plan import status, variables
 from swarmpy.features.stacks.api.releases import summary
 from swarmpy.features.stacks.plan.deploy import Stack
@@ -12,6 +14,7 @@ from swarmpy.features.stacks.plan.releases import steps
 from swarmpy.features.stacks.plan.releases.variables import returned_by, roll_back, values_of
 from swarmpy.model import commands as c
 from swarmpy.model.objects import FollowSettings, Release, ReleaseData
+from swarmpy.model.snapshots import SavedRelease
 from swarmpy.plan.levels import FEATURE_LEVEL, PREVIOUS_LEVEL
 from swarmpy.plan.problem_types import Facts
 from swarmpy.state.changes import Put
@@ -166,6 +169,24 @@ def test_a_snapshot_has_the_values_of_a_release_that_has_expired():
     release = Release(id="r", stack="s", restores=1, data=ReleaseData(volumes=(), values=saved))
     h.put(*roll_back(h.state, release, by_hand=True)[1])
     assert h.stored == {"A": "old", "B": "old"}
+
+
+@pytest.mark.parametrize("number", [0, 1])
+def test_a_return_to_an_expired_release_has_exactly_its_values(number):
+    h = Shop(A="old")
+    if number:
+        h.store(values={"A": "new", "B": "new"})
+    target, expected = h.releases[-1], dict(h.stored)
+    saved = SavedRelease(release=target, specs=(), values=values_of(h.state, target))
+    h.set_limit("1")
+    for value in "1234":
+        h.store(values={"A": value, "C": value})
+    assert h.releases[0].number > target.number + 1
+    h.put(*(Put(replace(one, earlier_values=())) for one in h.releases))  # the undo log has expired too
+    data = ReleaseData(volumes=(), values=saved_values(h.state, SimpleNamespace(saved=saved), target))
+    release = Release(id="r", stack="s", restores=target.number, data=data)
+    h.put(*roll_back(h.state, release, by_hand=True)[1])
+    assert h.stored == expected
 
 
 def test_nothing_is_recorded_during_an_upgrade():

@@ -135,14 +135,8 @@ def _undoes_a_return(state: ClusterState, stack: str, moment: Moment) -> bool:
     scope = moment.manifest.scope
     if scope is None or scope.reason != "replaced" or not scope.release:
         return False
-    if scope.stack:
-        return True
     names = {name for name, _ in moment.entries}
-    for release in (one for one in history.releases_of(state, stack) if one.number > scope.release):
-        replaced = release.data.volumes if release.data and release.has_replaced_data else ()
-        if data.has_run(state, release) or any(one.name not in names for one in replaced):
-            return False
-    return True
+    return bool(scope.stack) or not data.has_changed_other_data(state, stack, scope.release, names)
 
 
 def restores_of(state: ClusterState, entries: Entries) -> list[VolumeRestore]:
@@ -170,8 +164,10 @@ def saved_values(state: ClusterState, moment: Moment, target: Release) -> tuple[
     """Return the stored variables of `target` that only its snapshot has."""
     if moment.saved is None or moment.saved.release.id != target.id or not gate_is_open(state):
         return ()
-    known = set(variables.values_of(state, target))
-    return tuple(one for one in moment.saved.values if one not in known)
+    known = variables.values_of(state, target)
+    keys = {one.key for one in moment.saved.values}  # none if the stack was not followed then
+    added = (replace(one, value=None) for one in known if keys and one.key not in keys)
+    return (*(one for one in moment.saved.values if one not in known), *added)
 
 
 def _with_advice(moment: Moment, text: str) -> str:

@@ -32,7 +32,7 @@ from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.diagnostics import earlier_failures, release_outcome
 from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.releases import history, specs
-from swarmpy.plan.releases.data import return_command
+from swarmpy.plan.releases.data import has_changed_other_data, return_command
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -222,6 +222,10 @@ def last_return(now: int, state: ClusterState, stack: str) -> render.Json | None
     key = release.snapshot if _may_roll_back(stack) else ""
     keys = [(one.name, one.target) for one in release.data.volumes]
     names = [] if coverage.is_whole(state, stack, keys) else sorted({name for name, _ in keys})
+    if names and has_changed_other_data(state, stack, release.number, names):
+        key = ""  # the undo would run earlier code on that data
+    stored = set(keys)
+    needs_names = coverage.obstacle(state, coverage.of_stack(state, stack, stored), stored, 0, is_undo=True)
 
     def point(key: str | None, restores: tuple[VolumeRestore, ...]) -> render.Json | None:
         times = [one.taken_at for one in restores]
@@ -231,7 +235,7 @@ def last_return(now: int, state: ClusterState, stack: str) -> render.Json | None
         "release": release.number,
         "returned_to": point(release.data.snapshot, release.data.volumes),
         "replaced": point(release.snapshot, release.data.kept),
-        "command": return_command(stack, key, names) if key else "",
+        "command": return_command(stack, key, names if needs_names else ()) if key else "",
         "volumes": names,
     }
 
