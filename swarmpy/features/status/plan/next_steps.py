@@ -57,6 +57,8 @@ STEPS = {
     "repository": _RELEASES,
     "update": Step("swarmpy service ps --no-trunc {service}"),
     "route": _SERVICE_LOG,
+    "redirect-loop": EXPLAIN,
+    "open-route": Step("swarmpy route ls"),
     "overload": Step("swarmpy stats --no-stream"),
     "replica": Step("swarmpy service logs --tail 20 {task}"),
     "errors": _SERVICE_LOG,
