@@ -37,8 +37,10 @@ async def run(client: DockerClient, exec_id: str) -> tuple[int, str]:
         async with client.stream("POST", f"/exec/{exec_id}/start", body={}) as response:
             async for frame in multiplexed_frames(response.content.iter_any(), False):
                 output = (output + frame.data)[-MAX_OUTPUT_BYTES:]
-    while (found := await client.request("GET", f"/exec/{exec_id}/json"))["ExitCode"] is None:  # noqa: ASYNC110  the Engine has no wait
+        found = await client.request("GET", f"/exec/{exec_id}/json")
+    while found["ExitCode"] is None:
         await asyncio.sleep(POLL_INTERVAL)
+        found = await client.request("GET", f"/exec/{exec_id}/json")
     if found["ExitCode"] == ABANDONED and found["Pid"] and not is_new:
         while _runs_in(found["Pid"], found["ContainerID"]):  # noqa: ASYNC110  it is not our child
             await asyncio.sleep(POLL_INTERVAL)

@@ -47,7 +47,9 @@ def last_image(now: int, state: ClusterState, service: Service) -> Release:
         if release.has_replaced_data:
             found, image = None, ""
             doubt = f"release {release.number} has returned to a snapshot already"
-        for old, new in data.changes(state, release) if data.has_run(state, release) else ():
+        if not data.has_run(state, release):
+            continue
+        for old, new in data.changes(state, release):
             if old and new.name == service.name and new.image not in (old.image, image):
                 found, image = release, old.image
     if found is None:

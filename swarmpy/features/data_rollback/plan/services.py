@@ -19,7 +19,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def from_checkpoint(state: ClusterState, service: Service) -> tuple[Choice, str] | None:
-    """Return the data and the spec of the service's checkpoint. One that 0.9.0 took may leave some data.
+    """Return the data and the spec of the service's checkpoint. A checkpoint may lack some of the data.
 
     Raises FailedPrecondition if the checkpoint is being taken or put back, or already was.
     """

@@ -12,6 +12,7 @@ from swarmpy.features.snapshots.plan import retention
 from swarmpy.model.snapshots import MANIFEST, ResticSnapshot, shrinks_of, stored_name
 from swarmpy.model.streams.snapshot_store import Refusal
 from swarmpy.plan.problem_types import HOUR
+from swarmpy.plan.releases.data import LIFETIME
 from swarmpy.plan.volumes.saved import volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
@@ -99,7 +100,7 @@ class Order:
         unrepaired = retention.before_failed_releases(self._now, state, manifests)
         for manifest in manifests:
             scope = manifest.scope
-            if scope is None or scope.reason == "request" or manifest.time < self._now - retention.LIFETIME:
+            if scope is None or scope.reason == "request" or manifest.time < self._now - LIFETIME:
                 continue
             rank, why = Rank.REPLACED, f"before it was {scope.reason}"
             if scope.reason == "release":

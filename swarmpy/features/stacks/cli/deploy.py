@@ -106,21 +106,12 @@ def deploy(parsed: ParsedArgs) -> int:
         unset = variables.missing(client, project, stack, record["variables"], parsed)
         for warning in variables.other_warnings(stack.warnings, unset):
             log.add(warning)
-        others = partial(
-            deployer.other_obstacles,
-            client,
-            project,
-            name,
-            stack,
-            _route_fields(parsed),
-            takeover.path(parsed),
-        )
+        routes, path = _route_fields(parsed), takeover.path(parsed)
+        others = partial(deployer.other_obstacles, client, project, name, stack, routes, path)
         variables.check(unset, others, plan=parsed.get_bool("plan"))
         exposed = []
         if parsed.get_bool("build") and (is_deployer or not parsed.get_bool("plan")):
-            exposed = deployer.check(
-                client, project, name, stack, _route_fields(parsed), takeover.path(parsed)
-            )
+            exposed = deployer.check(client, project, name, stack, routes, path)
         if branch := followed.by_stack(client).get(name, {}).get("branch"):
             log.add(
                 f"stack {name} follows {escape_control(branch)}, whose next commit replaces this deployment"

@@ -184,8 +184,8 @@ def _await_rollback(client: Client, name: str, reply: dict[str, Any], parsed: Pa
     ids = [step["id"] for step in reply["steps"] if step["kind"] == "service"]
     with outages_first(client, ids):
         release = wait(client, name, reply["release"], quiet=parsed.get_bool("quiet"))[0]
-        if undo := undo and undo_of(name, release, undo, *parsed.args[1:]):
-            echo(escape_control(f"To return to the present: {undo}"))
+        if undo and (command := undo_of(name, release, undo, *parsed.args[1:])):
+            echo(escape_control(f"To return to the present: {command}"))
         _check(name, release)
     echo(f"Release {reply['release']} succeeded: stack {name} is back at release {reply['target']['number']}")
 
