@@ -226,6 +226,7 @@ def last_return(now: int, state: ClusterState, stack: str) -> render.Json | None
         key = ""  # the undo would run earlier code on that data
     stored = set(keys)
     needs_names = coverage.obstacle(state, coverage.of_stack(state, stack, stored), stored, 0, is_undo=True)
+    named = names if needs_names else []
 
     def point(key: str | None, restores: tuple[VolumeRestore, ...]) -> render.Json | None:
         times = [one.taken_at for one in restores]
@@ -235,7 +236,7 @@ def last_return(now: int, state: ClusterState, stack: str) -> render.Json | None
         "release": release.number,
         "returned_to": point(release.data.snapshot, release.data.volumes),
         "replaced": point(release.snapshot, release.data.kept),
-        "command": return_command(stack, key, names if needs_names else ()) if key else "",
+        "command": return_command(stack, key, named) if key else "",
         "volumes": names,
     }
 
