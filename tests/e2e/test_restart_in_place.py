@@ -177,10 +177,9 @@ def test_files_outlast_busy_ports_an_engine_restart_and_a_shutdown(pair: Cluster
 
 
 def test_hooks_run_once_although_the_daemon_is_killed_during_them(pair: Cluster) -> None:
-    def hook(name: str, step: str) -> list[dict[str, object]]:
-        script = (
-            f"echo {name} >>/hooks; until rm /go 2>/dev/null; do {step}; sleep 0.2; done; echo end >>/hooks"
-        )
+    def hook(name: str) -> list[dict[str, object]]:
+        """Return a hook that prints while nobody reads, for which the Engine loses its exit code."""
+        script = f"echo {name} >>/hooks; until rm /go; do sleep 0.2; done; echo end >>/hooks"
         return [{"command": ["sh", "-c", script]}]
 
     def inside(script: str) -> list[str]:
@@ -199,8 +198,8 @@ def test_hooks_run_once_although_the_daemon_is_killed_during_them(pair: Cluster)
         "image": BUSYBOX,
         "command": ["sleep", "9999"],
         "stop_grace_period": "60s",
-        "post_start": hook("start", "true"),
-        "pre_stop": hook("stop", "echo output that nobody reads"),
+        "post_start": hook("start"),
+        "pre_stop": hook("stop"),
         "deploy": {"placement": {"constraints": ["node.hostname==w1"]}},
     }
     pair.swarmpy("stack", "deploy", "-d", "-c", "-", "s", stdin=json.dumps({"services": {"app": app}}))

@@ -36,7 +36,8 @@ class HookRunner:
         """Return how the hook failed, or "". Waits while the container is paused, as for a snapshot.
 
         `name` tells it from the task's other hooks. Raises EngineError if the Engine or the container has
-        stopped.
+        stopped. A hook whose exit code the Engine has lost has not failed: a restart of the daemon can lose
+        it, and must not cost a task.
         """
         while True:
             try:
@@ -50,7 +51,8 @@ class HookRunner:
                     return f"could not run: {error}"
                 state = (await self._engine.inspect(container_id)).state
                 if error.missing and state == "running":
-                    return "was started, but the Engine no longer has its exit code"
+                    logger.warning("hook's exit code lost, assuming success: task=%s hook=%r", task_id, name)
+                    return ""
                 if state != "paused":
                     raise
             await asyncio.sleep(RETRY_INTERVAL)

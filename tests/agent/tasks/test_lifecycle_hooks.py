@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 
 import pytest
 from msgspec.structs import replace
@@ -100,19 +101,25 @@ def test_no_hook_runs_again_after_a_restart_of_the_daemon(label, outcome, away):
     rig.run(scenario)
 
 
-def test_a_hook_whose_exit_code_is_lost_has_failed():
+@pytest.mark.parametrize(("label", "outcome"), [(POST_START, "running"), (PRE_STOP, "shutdown")])
+def test_a_lost_exit_code_is_logged_and_the_next_hook_runs(caplog, label, outcome):
     rig = AgentRig()
 
     async def scenario():
-        await rig.leader.assign(with_hooks(POST_START))
+        await rig.leader.assign(with_hooks(label))
         await rig.boot()
+        if label == PRE_STOP:
+            await rig.wait_for_state("t1", "running")
+            await rig.leader.assign(replace(with_hooks(label), desired=TaskState.SHUTDOWN))
         await rig.wait_until(lambda: len(rig.dockerd.execs) == 2)
         await asyncio.sleep(5)
         rig.crash()
-        rig.dockerd.execs.clear()
+        *_, slow = rig.dockerd.execs.values()
+        slow.incarnation -= 1  # the Engine no longer knows it
         await rig.boot()
-        status = await rig.wait_for_state("t1", "failed")
-        assert "post_start hook 2 was started, but the Engine no longer has its exit code" in status.err
-        assert not rig.dockerd.execs
+        await rig.wait_for_state("t1", outcome, 200)
+        assert [one.command[0] for one in rig.dockerd.execs.values()] == ["true", "sleep", "true"]
 
     rig.run(scenario)
+    [message] = (one for one in caplog.messages if "hook" in one)
+    assert re.fullmatch(r"hook's exit code lost, assuming success: task=t1 hook='\w+ 2'", message)
