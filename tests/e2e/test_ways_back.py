@@ -172,14 +172,15 @@ async def test_each_command_of_the_dashboard_gives_the_data_of_its_row(tmp_path)
         for text in ("expired", "complete", "partial", "last"):
             if text == "last":
                 site.write_all("released")
-                site.deploy("web:1")
+                [undo] = re.findall(r"--at (\w+)", site.deploy("web:1"))
+                texts[undo] = "released"
             site.write_all(text)
             site.shell("touch /fail" if text == "partial" else "true", "acme_web")
             texts[site.snapshot()] = text
             site.shell("rm -f /fail", "acme_web")
         [home] = (task["Node"] for task in cluster.tasks("acme_db"))
         site.run(f"volume move --to {'m1' if home == 'w1' else 'w1'} acme_data")
-        expired, _, partial, _ = texts
+        expired, _, partial, *_ = texts
         assert "did not store" in site.run(f"snapshot restore --overwrite --at {partial} acme_files", code=1)
         assert "not found" in site.run(f"snapshot restore --overwrite --at {expired} acme_files", code=1)
 
@@ -191,12 +192,14 @@ async def test_each_command_of_the_dashboard_gives_the_data_of_its_row(tmp_path)
             found = {name: site.read(service) for name, service in WRITERS.items()}
             results.append({name: text for name, text in found.items() if text != "later"})
             if named := re.search(r"--at (\w+)", command):
-                assert results[-1] == {command.split()[-1]: texts[named[1]]}
+                volumes = WRITERS if "stack rollback" in command else command.split()[-1:]
+                assert results[-1] == dict.fromkeys(volumes, texts[named[1]])
         assert results == [
-            *[{"acme_data": "last"}, {"acme_files": "last"}] * 2,
+            {"acme_data": "last"},
+            {"acme_files": "last"},
+            dict.fromkeys(WRITERS, "last"),
             dict.fromkeys(WRITERS, "released"),
             {"acme_data": "partial"},
-            {"acme_data": "complete"},
-            {"acme_files": "complete"},
+            dict.fromkeys(WRITERS, "complete"),
             {},  # the code of release 1
         ]
