@@ -9,7 +9,7 @@ NAME, OTHER = "a" * 64, "b" * 64
 
 
 def cache(version=1, replicas=1, **extra) -> str:
-    return spec("db", replicas, image=f"redis:{version}", **extra)
+    return spec("db", replicas, image=f"redis:7.{version}", **extra)
 
 
 def report(cluster, name=NAME, path="/data", *, slot=0, shipped=False, empty=False, declared=False) -> None:

@@ -59,7 +59,7 @@ def test_update_keeps_the_volume_with_one_task_on_it(cluster, extra):
         assert sum(task.status.state >= TaskState.STARTING for task in started) <= 1
     cluster.settle()
     assert (cluster.where(), sources(cluster)) == ([home], [NAME])
-    assert cluster.slots()[0].view.container.image == "redis:2"
+    assert cluster.slots()[0].view.container.image == "redis:7.2"
     assert deployment_warnings(cluster.state, cluster.service("db")) == []
 
 
