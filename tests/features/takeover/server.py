@@ -64,6 +64,9 @@ class Server:
             "site.conf": "title=Shop\n",
         }
         folder.mkdir(parents=True)
+        if node != "w1":  # nodes share the host's files, so w1 would seem to have a second copy of the data
+            hiding = ["mount", "-t", "tmpfs", "hidden", str(folder)]
+            labs.run_on_node(cluster.lab, "w1", hiding).check_returncode()
         self.write(self.files | {".env": "SECRET='s3$cret'\n"})
 
     def write(self, files: dict[str, str]) -> None:
