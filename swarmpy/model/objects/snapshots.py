@@ -84,7 +84,7 @@ class SnapshotSettings(StrictStruct, frozen=True, kw_only=True):
     """Whether an admin has asked for the password, to keep it elsewhere."""
 
 
-LeftOut = Literal["", "size", "remote", "device", "system", "scratch", "unnamed"]
+LeftOut = Literal["", "size", "remote", "device", "system", "scratch", "unwritten", "unnamed"]
 """Why snapshots do not read a volume, unless the user has excluded it. With an error, they lack its data."""
 
 

@@ -18,8 +18,9 @@ from swarmpy.plan.admission.service import normalise
 from swarmpy.plan.lookup.choices import is_chosen
 from swarmpy.plan.releases import history
 from swarmpy.plan.releases.data import MAX_LEAD, is_unscheduled_job
+from swarmpy.plan.volumes import uses
 from swarmpy.plan.volumes.checkpoints import image_of
-from swarmpy.plan.volumes.saved import Key, data_of, recorded_data_of
+from swarmpy.plan.volumes.saved import Key, data_of, mounts_of, recorded_data_of
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -43,6 +44,8 @@ def need(state: ClusterState, commands: Iterable[AnyCommand], *, rollback: bool 
     names = members.union(spec.name for spec in specs)
     data = data_of(state, names)
     optional = data.keys() - recorded_data_of(state, names).keys()  # or it could hold up its own repair
+    unwritten = uses.unwritten(state, mounts_of(state, names))
+    optional.update(key for key in data if key[0] in unwritten)
     is_waived = rollback or is_chosen(state, OPTIONAL_SNAPSHOT, stack)
     for spec in specs:  # an import or a restore may have filled a volume that it has yet to use
         sources = (mount.source for mount in spec.task_template.container.mounts)

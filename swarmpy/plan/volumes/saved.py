@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from msgspec.structs import replace
 
 from swarmpy.model.ids import SHORT_ID_LENGTH
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Repository, Snapshot, Volume, VolumeSnapshot
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import FREEZE, UNCHANGED
@@ -86,11 +87,46 @@ def _is_lost(state: ClusterState, entry: VolumeSnapshot) -> bool:
 
 def data_of(state: ClusterState, services: Set[str]) -> dict[Key, set[str]]:
     """Return the services' volumes and bind sources with current data, each with its users' names."""
-    mounted = uses.of_services(state, filter(None, map(state.service_named, sorted(services))))
+    mounted = mounts_of(state, services)
+    return _data_in(state, services, mounted, unstored_scratch(state, mounted))
+
+
+def mounts_of(state: ClusterState, services: Set[str]) -> dict[Key, list[uses.Use]]:
+    """Return what the services with these names have mounted."""
+    return uses.of_services(state, filter(None, map(state.service_named, sorted(services))))
+
+
+def unstored_scratch(state: ClusterState, mounted: Mapping[Key, list[uses.Use]]) -> set[str]:
+    """Return the scratch that snapshots leave out.
+
+    They do store an image's unwritten volume along with its stack's data. It may be written later, and the
+    stack could then not return to the snapshot.
+    """
+    stacks = {name: _members(state, service) for name, service in uses.unwritten(state, mounted).items()}
+    with_data = {members for members in set(stacks.values()) if has_data_beyond(state, members)}
+    return uses.scratch_names(mounted) - {name for name, members in stacks.items() if members in with_data}
+
+
+def has_data_beyond(state: ClusterState, services: Set[str], keys: Set[Key] = frozenset()) -> bool:
+    """Return whether the services have written data outside the volumes and bind sources `keys`."""
+    mounted = mounts_of(state, services)
+    return not _data_in(state, services, mounted, uses.scratch_names(mounted)).keys() <= keys
+
+
+def _members(state: ClusterState, name: str) -> frozenset[str]:
+    """Return the names of the service and of the others in its stack."""
+    service = state.service_named(name)
+    if service is None or not (stack := service.view.labels.get(NAMESPACE_LABEL)):
+        return frozenset({name})
+    return frozenset(one.name for one in state.services if one.view.labels.get(NAMESPACE_LABEL) == stack)
+
+
+def _data_in(
+    state: ClusterState, services: Set[str], mounted: Mapping[Key, list[uses.Use]], scratch: Set[str]
+) -> dict[Key, set[str]]:
     found = recorded_data_of(state, services)
     for key, names in uses.unrecorded(state, mounted).items():
         found.setdefault(key, set()).update(names)
-    scratch = uses.scratch_names(mounted)
     return {key: names for key, names in sorted(found.items()) if key[0] not in scratch}
 
 

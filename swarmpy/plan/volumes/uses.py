@@ -13,6 +13,7 @@ from swarmpy.model.objects import Service, Task
 from swarmpy.plan.lookup.choices import is_chosen
 from swarmpy.plan.volumes.data import Storage, classify
 from swarmpy.plan.volumes.mounts import has_started
+from swarmpy.plan.volumes.scratch import is_scratch_path
 from swarmpy.state.cluster_state import ClusterState
 
 Key = tuple[str, str]
@@ -60,6 +61,17 @@ def scratch_names(uses: Mapping[Key, list[Use]]) -> set[str]:
     mounts = [(name, use.mount) for (name, _), found in uses.items() for use in found]
     written = {name for name, mount in mounts if mount.is_written and mount.source}
     return written - {name for name, mount in mounts if mount.holds_data}
+
+
+def unwritten(state: ClusterState, uses: Mapping[Key, list[Use]]) -> dict[str, str]:
+    """Return the kept volumes of images that are scratch only until a task writes, each with its service."""
+    return {
+        mount.source: task.service_name
+        for own in uses.values()
+        for task, mount in own
+        if mount.kind == "image" and mount.source and mount.is_scratch
+        if not is_scratch_path(state, task.service_name, mount.target)
+    }
 
 
 def unrecorded(state: ClusterState, uses: Mapping[Key, list[Use]]) -> dict[Key, set[str]]:

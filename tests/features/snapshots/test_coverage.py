@@ -10,6 +10,7 @@ from swarmpy.features.snapshots.plan import admission, schedule, scopes, selecti
 from swarmpy.features.snapshots.plan.manifest import Results, conclude
 from swarmpy.features.snapshots.plan.problems import snapshot_problems
 from swarmpy.features.snapshots.plan.risks import unprotected_volumes, unsaved_volumes
+from swarmpy.features.stacks.plan.releases import coverage
 from swarmpy.model import commands as c
 from swarmpy.model.commands import SetChoices
 from swarmpy.model.lifecycle import NodeState, TaskState
@@ -393,3 +394,38 @@ def test_a_deployer_learns_of_its_own_volumes_only_and_gets_no_command_of_an_adm
     cluster.put(Put(seen), Put(replace(cluster.state.cluster, snapshots=redacted_settings(cluster.settings))))
     (problem,), _ = cluster.reports()
     assert (seen.lost, problem.name, problem.fix[:12]) == (run.lost[:1], "data", "ask an admin")
+
+
+def in_shop(text):
+    return json.dumps(json.loads(text) | {"Labels": {"com.docker.stack.namespace": "shop"}})
+
+
+@pytest.mark.parametrize("is_neighbours", [False, True])
+def test_a_stack_returns_to_a_snapshot_from_before_its_images_volume_was_written(cluster, is_neighbours):
+    if is_neighbours:
+        cluster.deploy(in_shop(stateful("files")))
+    own = BIND | {"ReadOnly": is_neighbours}
+    cluster.deploy(in_shop(stateful(mounts=[own])))
+    report(cluster, empty=True)
+    cluster.settle()
+    key = NAME, cluster.slots()[0].node_id
+    update = c.CreateService(id="db", spec=in_shop(stateful(mounts=[own], image="app:2")))
+    need = release_data.need(cluster.state, [update])
+    run, warnings = scopes.narrowed(cluster.state, cluster.settings, Snapshot(id="s", scope=need.scope))
+    assert (key in run.keys, key in need.required, warnings) == (True, False, [])
+    listed = {key[1]: [LocalVolume(name=NAME)]}
+    assert key in selection.select(cluster.state, cluster.settings, listed).volumes
+    assert key not in selection.select(cluster.state, cluster.settings, {key[1]: "down"}).errors
+    report(cluster)
+    assert coverage.why_not_undoable(cluster.state, "shop", set(run.keys), cluster.now + 1) == ""
+
+
+def test_an_unwritten_volume_alone_is_no_data_and_is_excluded_only_until_it_is_written(cluster):
+    cluster.deploy(stateful(mounts=[BIND | {"ReadOnly": True}]))
+    report(cluster, empty=True)
+    cluster.settle()
+    assert (data_of(cluster.state, {"db"}), cluster.due_in()) == ({}, None)
+    assert [one.left_out for one in cluster.snapshot(LocalVolume(name=NAME)).volumes] == ["unwritten"]
+    assert [one.health for one in status.protections(cluster.now, cluster.state).values()] == ["excluded"]
+    report(cluster)
+    assert [one.health for one in status.protections(cluster.now, cluster.state).values()] == ["pending"]

@@ -46,6 +46,7 @@ def describe_exclusion(saved: dict[str, Any]) -> str:
         "device": "device",
         "system": "system folder",
         "scratch": "scratch",
+        "unwritten": "unwritten",
     }
     reason = reasons.get(saved.get("left_out", ""))
     return f"excluded ({reason})" if reason else "excluded"

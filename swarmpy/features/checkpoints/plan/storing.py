@@ -14,7 +14,7 @@ from swarmpy.features.stacks.plan.releases import undo
 from swarmpy.model.objects import Checkpoint, Release, Snapshot, SnapshotScope, VolumeRestore
 from swarmpy.model.streams.checkpoints import Step
 from swarmpy.plan.releases import history, local_copies
-from swarmpy.plan.volumes.saved import data_of
+from swarmpy.plan.volumes.saved import has_data_beyond
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -63,7 +63,7 @@ def after_restore(now: int, state: ClusterState, checkpoint: Checkpoint) -> Iter
     release = _release_of(state, checkpoint)
     if release is None or undo.jobs_run(state, release):
         return
-    if data_of(state, history.service_names(state, release.stack)).keys() <= set(checkpoint.keys):
+    if not has_data_beyond(state, history.service_names(state, release.stack), set(checkpoint.keys)):
         yield Put(replace(release, was_undone=True), "its data was put back")
 
 

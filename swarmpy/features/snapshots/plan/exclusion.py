@@ -14,6 +14,7 @@ from swarmpy.plan.volumes.affinity import protects_data
 from swarmpy.plan.volumes.binds import pinned_sources
 from swarmpy.plan.volumes.kept import kept_by_service
 from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_local, new_volume, requested_volume, task_volumes
+from swarmpy.plan.volumes.saved import unstored_scratch
 from swarmpy.plan.volumes.uses import Key
 from swarmpy.state.cluster_state import ClusterState
 
@@ -39,7 +40,7 @@ def excluded_names(
     if others := names - excluded:  # only then are all tasks read
         excluded.update(others & _excluded_by_mounts(state))
         if not is_replaced:
-            excluded.update(others & uses.scratch_names(uses.of_services(state, state.services)))
+            excluded.update(others & unstored_scratch(state, uses.of_services(state, state.services)))
     return excluded
 
 

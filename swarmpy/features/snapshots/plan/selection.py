@@ -24,7 +24,7 @@ from swarmpy.plan.volumes.copies import is_replaceable
 from swarmpy.plan.volumes.data import classify
 from swarmpy.plan.volumes.mounts import is_local, record_of, task_volumes, user_of
 from swarmpy.plan.volumes.restores import is_restoring
-from swarmpy.plan.volumes.saved import MISSING, Key, data_of, taken_over, volume_entries
+from swarmpy.plan.volumes.saved import MISSING, Key, data_of, taken_over, unstored_scratch, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 ROLLING_BACK = "a rollback is replacing the data of its stack"
@@ -173,12 +173,15 @@ def _leave_out(
     """Name the mounts that are not read, also those that no node has listed."""
     if is_replaced:
         mounted = {}
-    scratch = uses.scratch_names(mounted)
+    scratch = unstored_scratch(state, mounted)
+    unwritten = uses.unwritten(state, mounted)
     written = {key: use.mount for key, own in mounted.items() for use in own if use.mount.is_written}
     reasons: dict[Key, LeftOut] = {}
     for key, mount in written.items():
         if mount.is_path and storage.is_system_path(key[0]):
             reasons[key] = "system"
+        elif key[0] in unwritten and (key[0] in scratch or key in selection.errors):
+            reasons[key] = "unwritten" if gate_is_open(state) else ""
         elif key[0] in scratch:
             reasons[key] = "scratch" if gate_is_open(state) else ""
         elif mount.kind == "remote" and mount.source:

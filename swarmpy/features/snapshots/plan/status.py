@@ -63,6 +63,8 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
     since |= {key: since[key] + rest for key, rest in rests(entries.values()).items()}
     recorded = dict(entries)
     unseen = set[Key]()
+    scratch = {name for (name, _), one in entries.items() if one.left_out in ("scratch", "unwritten")}
+    data_again = scratch - excluded_names(state, scratch, settings.exclude)
     for record in recorded_data(state):
         key = record.name, record.node_id
         is_new = key not in entries or (
@@ -72,6 +74,9 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
             entries[key] = VolumeSnapshot(name=key[0], node_id=key[1], node_name=node_name(state, key[1]))
             since[key] = max(record.created_at, stored.started_at if stored else 0)
             unseen.add(key)
+        elif key[0] in data_again and entries[key].retired:
+            entries[key] = replace(entries[key], retired=False, method="", left_out="")
+            since[key] = stored.started_at if stored else 0
         earlier = last_good(state, recorded, record)
         if earlier is not None and earlier.node_id != record.node_id:
             since[key] = earlier.taken_at
