@@ -39,12 +39,18 @@ def is_updating(service: Service) -> bool:
 
 def failure_action(state: ClusterState, service: Service) -> str:
     """Return the effective failure action of the service's updates. The spec alone does not tell."""
-    if checkpoints.is_changing_major_version(service) and not service.view.sets_failure_action:
-        return "rollback"
     has_route_default = not service.view.sets_failure_action and affects_routes(state, service)
     if has_route_default and not completion.rollback_repeats_work(state, service):
         return "rollback"
     return service.view.update.failure_action
+
+
+def returns_with_checkpoint(service: Service) -> bool:
+    """Return whether a failed update is rolled back if its checkpoint is restored, and only then.
+
+    That is no failure action: the older major version must never start on what the newer one has written.
+    """
+    return checkpoints.is_changing_major_version(service) and not service.view.sets_failure_action
 
 
 def apply_failure_action(
@@ -90,9 +96,11 @@ def fail_update(
         advice = f"; if the data was migrated, {checkpoints.restore_advice(state, checkpoint)}"
     if status.state == ROLLBACK_STARTED:
         return _pause(service, status, ROLLBACK_PAUSED, f"rollback paused {reason}{advice}")
-    if failure_action(state, service) != "rollback":
+    is_undoable = checkpoint is not None and _may_be_undone(checkpoint, service)
+    returns_with_data = (restored or is_undoable) and returns_with_checkpoint(service)
+    if failure_action(state, service) != "rollback" and not returns_with_data:
         return _pause(service, status, PAUSED, f"update paused {reason}{advice}")
-    if checkpoint is not None and _may_be_undone(checkpoint, service):
+    if checkpoint is not None and is_undoable:
         failed = replace(checkpoint, failure=reason, failed_version=service.spec_version)
         return Plan((Put(failed, f"update failed {reason}"),))
     if restored:

@@ -40,7 +40,7 @@ def image_of(spec: str) -> str:
 
 
 def changes_major_version(old_spec: str, new_spec: str) -> bool:
-    """Return whether a known database gets another major version. If that fails, it returns by default."""
+    """Return whether a known database gets another major version."""
     return (
         databases.major_change(*(canonical_name(image_of(one)) for one in (old_spec, new_spec))) is not None
     )

@@ -4,6 +4,7 @@ import random
 
 from msgspec.structs import replace
 
+from swarmpy.features.checkpoints.plan import steps as checkpoint_steps
 from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.features.stacks.plan.releases import steps
 from swarmpy.features.stacks.plan.route_check import baseline
@@ -133,10 +134,17 @@ class Site(StackHarness):
             Outcomes(self.rate, sum(self._random.random() < share for _ in range(self.rate)))
         )
 
+    def _advance_checkpoints(self):
+        """Act as the leader, whose nodes take each step at once."""
+        for checkpoint in self.state.checkpoints:
+            step = checkpoint_steps.due(self.state, checkpoint)
+            self.submit(c.AdvanceCheckpoint(id=checkpoint.id, step=step))
+
     def tick(self, seconds=1):
         for _ in range(seconds):
             if request := survey.next_survey(self.state):
                 self.submit(replace(request, volumes={one.id: () for one in self.state.nodes}))
+            self._advance_checkpoints()
             self.run_agents()
             for task in (one for one in self.state.tasks if one.status.state is TaskState.RUNNING):
                 if task.view.container.image.endswith("crash"):

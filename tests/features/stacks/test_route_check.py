@@ -6,7 +6,9 @@ from swarmpy.features.stacks.plan.route_check.judge import ReleaseJudge
 from swarmpy.model import commands as c
 from swarmpy.model.labels import BUILT_LABEL
 from swarmpy.plan.agent.tasks import readiness
+from swarmpy.plan.orchestrator.update_failures import failure_action
 from swarmpy.state import serialization
+from tests.features.stacks.harness import service
 from tests.features.stacks.site_harness import ROUTE, Site, action, app, db, duration, front, member
 from tests.sim.selection import combinations
 
@@ -152,7 +154,11 @@ def test_errors_count_once_a_job_has_completed():
 
 
 @pytest.mark.parametrize(("atomic", "fields"), combinations([False, True], [{}, action("rollback")]))
-@pytest.mark.parametrize("others", [(), (member("backup", 1, volume="data"),)], ids=["alone", "shared"])
+@pytest.mark.parametrize(
+    "others",
+    [(), (db("500.1"),), (member("backup", 1, volume="data"),)],
+    ids=["major version", "minor version", "shared"],
+)
 def test_the_older_image_of_a_database_is_never_started(atomic, fields, others):
     site = Site(*others)
     release = site.release(db(500, **fields), atomic=atomic)
@@ -162,6 +168,23 @@ def test_the_older_image_of_a_database_is_never_started(atomic, fields, others):
     assert (site.tags("db"), site.update_of("db").state) == ({"500"}, "paused")
     assert site.release(member("worker", "crash"), atomic=True).state == "failed"
     assert site.tags("db") == {"500"}
+
+
+@pytest.mark.parametrize("labels", [{}, {BUILT_LABEL: "id"}], ids=["pulled", "built"])
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_a_major_version_that_has_run_is_not_rolled_back_without_its_data(labels, replicas):
+    def database(tag):
+        mount = {"Type": "volume", "Source": "rows", "Target": "/data"}
+        image = {"Image": f"postgres:{tag}"}
+        return service("other", container=image, labels=labels, mounts=[mount], replicas=replicas)
+
+    site = Site(database("16"))
+    site.start(database("17-crash"))
+    site.seconds_until(lambda: site.update_of("other"))
+    # Clients send this default back, and an explicit rollback needs no checkpoint.
+    assert failure_action(site.state, site.state.service_named("other")) == "pause"
+    site.seconds_until(lambda: site.update_of("other").state != "updating")
+    assert site.update_of("other").state == "paused"
 
 
 def test_the_rest_is_rolled_back_and_the_paused_database_does_not_block_the_fix():

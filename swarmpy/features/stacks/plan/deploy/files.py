@@ -10,7 +10,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import file_view, service_view
 from swarmpy.plan.lookup.stacks import owned
-from swarmpy.plan.orchestrator.update_failures import failure_action
+from swarmpy.plan.orchestrator.update_failures import failure_action, returns_with_checkpoint
 from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 
@@ -86,7 +86,8 @@ def _obstacle(draft: Draft, original: ClusterState, kind: FileKind, name: str) -
     for service in state.services:
         before = original.named(SERVICE, service.name)
         updating = service is not before or (service.update and service.update.state == "updating")
-        if updating and failure_action(state, service) == "rollback" and _used_before(service, kind, name):
+        may_roll_back = failure_action(state, service) == "rollback" or returns_with_checkpoint(service)
+        if updating and may_roll_back and _used_before(service, kind, name):
             return f", but service {service.name} needs it if its update fails: the next --prune removes it"
     return ""
 
