@@ -89,7 +89,8 @@ def parse(command, words):
         if value := re.match(r'invalid argument "(.*)" for "', str(error)):
             if not re.search(rf"{HOLE}|\b[A-Z]+\b", value[1]):
                 raise
-            given = re.compile(rf"(?<!\S)--?[\w-]+[ =]{re.escape(value[1])}(?!\S)")
+            shown = re.escape(value[1]).replace(re.escape("***"), r"\S*")  # the error hides passwords
+            given = re.compile(rf"(?<!\S)--?[\w-]+[ =]{shown}(?!\S)")
             parse(command, given.sub("", " ".join(words), count=1).split())
         elif not str(error).startswith("flag needs an argument"):
             raise

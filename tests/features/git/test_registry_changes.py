@@ -145,7 +145,7 @@ def test_the_advice_takes_the_newer_image_and_so_does_another_tag(commits, regis
     commits.push(project(image=advised))
     assert digest(commits) == NEW
     registry.digest = OLD
-    commits.push(project(image="postgres:18"))
+    commits.push(project(image="postgres:17.2"))
     assert digest(commits) == OLD
 
 
