@@ -31,6 +31,8 @@ _IMPORTED = b" imported"
 _COMMITS: tuple[dict[str, str], ...] = ({}, {}, {"job": BAD_JOB}, {"job": BAD_JOB}, {"web": BAD_WEB})
 """The images that are broken in a commit."""
 _ROLLBACK = re.compile(r"swarmpy stack rollback --data (?:--to \d+|--at \w+)(?: acme\w*)+")
+_RETURN = re.compile(r"swarmpy (?:stack rollback --data|service restore) ")
+_UNDO_OF_RETURN = re.compile(r"For the data of .*, from before that:\n +(swarmpy .*)")
 _RESTORE = re.compile(
     r"swarmpy snapshot restore(?: --overwrite| --(?:at|from|node) [\w:-]+)+ ([a-z\d/][\w/.-]*\w)"
 )
@@ -76,6 +78,8 @@ class _Releases:
     code: Code = field(default_factory=Code)
     undo: WayBack | None = None
     """What a plain `rollback --data` must give, or None if the manual leaves that open."""
+    returned: WayBack | None = None
+    """What the undo of the last return must give, or None if a fault has left open which one that is."""
     is_failing: bool = False
     deployed_at: float = math.inf
     """Since when the stack has had all its volumes."""
@@ -298,7 +302,8 @@ class Owner:
         if has_failed:
             status = await self._cluster.run_cli(shop.user, f"swarmpy status {shop.name}")
             told = [one.body for one in self._sim.messenger.received[RECEIVER][notified:]]
-            self._note_way_to_before_failures(shop, [*others, status.text, *told])
+            advice = self._take_undo_of_return(shop, status.text)
+            self._note_way_to_before_failures(shop, [*others, advice, *told])
             offer = _CHECKPOINT.search(result.output.text + status.text)
             if offer and self._rng.random() < 0.7:
                 await self._restore_service(shop, offer[1], _ledger_time(f"{offer[2]}Z"))
@@ -323,13 +328,20 @@ class Owner:
         if first is None:
             return
         promised = {one: self._ledger.between(one, first, first) for one in shop.volumes_of("web")}
-        result = await self._run(shop.user, command, promised)
+        result = await self._bring_back(shop, shop.user, command, promised)
         if result.output.code and not result.is_disturbed:
             self._violate("way-back", f"'{command}' failed: {result.output.text}")
         await self._note_ways_back(shop, result)
         if result.replacements:
             self.counts["checkpoints"] += 1
             self._on_replaced(shop, is_rollback=False)
+
+    def _take_undo_of_return(self, shop: Shop, status: str) -> str:
+        """Remember the command for the rows that the last return replaced. Return the rest of the status."""
+        returned = self._releases[shop.name].returned
+        if returned and (found := _UNDO_OF_RETURN.search(status)):
+            self._ways_back.append(replace(returned, command=found[1]))
+        return _UNDO_OF_RETURN.sub("", status)
 
     def _note_way_to_before_failures(self, shop: Shop, texts: list[str]) -> None:
         """Each rollback in the texts promises the data from before the first of the failed releases."""
@@ -407,13 +419,30 @@ class Owner:
         """Run a way back. It gives what it promised, or fails for a reason and changes nothing."""
         shop = next(shop for shop in self.shops if shop.name == way.stack)
         self._sim.trace.emit("model", f"following {way}")
-        result = await self._run(way.user, way.command, way.contents, may_disturb=may_disturb)
+        result = await self._bring_back(shop, way.user, way.command, way.contents, may_disturb=may_disturb)
         if result.output.code and not result.is_disturbed and not await self._may_be_gone(way):
             self._violate("way-back", f"{way} failed: {result.output.text}")
         if result.replacements:
             self.counts["ways back"] += 1
             self._on_replaced(shop, is_rollback="rollback" in way.command)
         await self._note_ways_back(shop, result)
+
+    async def _bring_back(
+        self, shop: Shop, user: str, command: str, promised: Contents, *, may_disturb: bool = True
+    ) -> Result:
+        """Run a command that brings rows back. If it is a return, note the rows that its undo must give."""
+        start = self._ledger.now
+        result = await self._run(user, command, promised, may_disturb=may_disturb)
+        if not _RETURN.match(command):
+            return result
+        releases = self._releases[shop.name]
+        if result.replacements or result.output.code == 0:
+            contents = {volume: self._ledger.between(volume, start) for volume in promised}
+            contents |= {one.volume: frozenset([one.old]) for one in reversed(result.replacements)}
+            releases.returned = WayBack("", shop.user, shop.name, contents, start, source="status")
+        elif result.is_disturbed:
+            releases.returned = None
+        return result
 
     async def _may_be_gone(self, way: WayBack) -> bool:
         """Return whether its life has ended, the user was told of its loss, or its release is too old."""
