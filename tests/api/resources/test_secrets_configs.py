@@ -158,12 +158,13 @@ async def test_plan_shows_changes_and_unchanged_stack_writes_nothing(rig):
     assert encoded(b"two") not in json.dumps(planned)
 
 
-async def test_local_volume_of_movable_task_warns(rig):
+async def test_local_volume_of_movable_task_is_a_risk(rig):
     options = {"Labels": {"com.docker.stack.namespace": "s"}}  # otherwise the volume is external
     body = stack(Mounts=[{"Type": "volume", "Source": "s_data", "Target": "/data", "VolumeOptions": options}])
-    assert "--volume-affinity auto" in (await deploy(rig, body, "?plan=true"))["s_a"]["warnings"][0]
-    body["Services"][0]["TaskTemplate"]["Placement"] = {"Constraints": ["node.hostname==host1"]}
     assert (await deploy(rig, body))["s_a"]["warnings"] == []
+    _, report = await rig.call("GET", "/swarmpy/v1/doctor")
+    [risk] = [item for item in report["findings"] if item["kind"] == "volume-affinity"]
+    assert "swarmpy service update --volume-affinity auto s_a" in risk["fix"]
 
 
 async def test_missing_external_network_error_has_create_command(rig):
