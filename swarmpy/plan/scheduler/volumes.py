@@ -323,7 +323,7 @@ class VolumePlacement:
             return for_volumes
         if for_volumes and is_pinned(state, state.services.get(task.service_id), task):
             text = f"{where} and its other volumes on node {for_volumes.node.hostname} to be on one node"
-            return Wait(text, waits.relocation_advice(paths[0]))
+            return Wait(text, waits.relocation_advice(state, task, paths, sites.last or min(sites.node_ids)))
         allowed = (state.nodes.rows.keys() & sites.node_ids) - self._unusable(task).keys()
         wait = Wait(f"{where}, where the task cannot run", "see 'swarmpy explain' for each node's reason")
         return decision or Choice(frozenset(allowed), frozenset(allowed), wait)
@@ -388,9 +388,9 @@ class VolumePlacement:
         state = self._state
         info = self._info_of(node_id)
         where = waits.located(state, names, node_id)
-        move = waits.relocation_advice(names[0])
+        move = waits.relocation_advice(state, task, names, node_id)
         if info is None or not is_reachable(info.node):
-            wait = waits.for_lost_node(state, names, node_id)
+            wait = waits.for_lost_node(state, names, node_id, task)
         elif passes_static_filters(required, info) and is_usable(info.node):
             decision = self._on_usable_node(task, required, info, where)
             if not isinstance(decision, str):

@@ -203,8 +203,8 @@ def _obstacle(state: ClusterState, names: Collection[str], source: str, info: No
             return f"{user.name} mounts volumes with other names there; export and import it"
         sites = binds.sites(state, state.services.get(task.service_id), task)
         if sites is not None and sites.last and target.id not in sites.node_ids:
-            advice = relocation_advice(sites.paths[0])
-            return f"{user.name} also keeps data in {sites.paths[0]}, which does not move; {advice}"
+            advice = relocation_advice(state, task, sites.paths, sites.last)
+            return f"{user.name} also keeps data in {sites.paths[0]}, which does not move; instead, {advice}"
         if _needs_room(state, task) and (reason := misfit(state, task, info)):
             return reason
     return ""

@@ -16,7 +16,7 @@ from swarmpy.plan.volumes.homes import is_pinned, keeps_data_of
 from swarmpy.plan.volumes.lineage import predecessors
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, user_of, volume_mounts
 from swarmpy.plan.volumes.restores import name_for
-from swarmpy.plan.volumes.waits import listed
+from swarmpy.plan.volumes.waits import listed, relocation_advice
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
@@ -99,7 +99,8 @@ def departure_warnings(state: ClusterState, node: Node, tasks: Iterable[Task]) -
         service = state.services.get(task.service_id)
         if (sites := binds.sites(state, service, task)) and sites.node_ids == {node.id}:
             stays = f"the data in {', '.join(sites.paths)} stays on node {node.hostname}"
-            warnings[f"{stays}: {user.name} waits until it can run there again"] = None
+            advice = relocation_advice(state, task, sites.paths, node.id)
+            warnings[f"{stays}: {user.name} waits until it can run there again. To move it, {advice}"] = None
         for name, requested in task_volumes(state, task, node.id).items():
             if (replicated := replicas.active(state, name)) is not None:
                 warnings[replica_notes.drain_warning(state, replicated, node)] = None
@@ -112,6 +113,8 @@ def departure_warnings(state: ClusterState, node: Node, tasks: Iterable[Task]) -
             if (obstacle := obstacle_to_moving(state, name, node)) == "":
                 moving.setdefault(name, set()).add(user.name)
                 continue
+            if sites and sites.node_ids == {node.id} and is_pinned(state, service, task):
+                continue  # it follows when the user moves the task
             outcome = (
                 f"waits until it can run there again, or until 'swarmpy volume move {name} --to NODE'"
                 if is_pinned(state, service, task)

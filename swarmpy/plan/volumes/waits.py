@@ -11,7 +11,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task, Volume
 from swarmpy.model.text import first_few
 from swarmpy.plan import constraints
-from swarmpy.plan.nodes.status import is_active, is_usable, lacks_only_daemon
+from swarmpy.plan.nodes.status import is_active, is_reachable, is_usable, lacks_only_daemon
 from swarmpy.plan.volumes import recovery, replicas, restores
 from swarmpy.plan.volumes.mounts import node_name, user_of
 from swarmpy.plan.volumes.saved import last_good, restore_command, short_time, volume_entries
@@ -49,7 +49,7 @@ def with_last_resort(state: ClusterState, task: Task, wait: Wait) -> Wait:
     flags = ["--volume-affinity", NONE]
     for text in task.view.placement.constraints:
         if nodes and not any(constraints.node_matches((text,), node) for node in nodes):
-            flags += ["--constraint-rm", shlex.quote(text).replace("'", '"')]
+            flags += ["--constraint-rm", _quoted(text)]
     command = f"swarmpy service update {' '.join(flags)} {task.service_name}"
     risk = "even without that data or beside another writer"
     remedy = f"{wait.remedy}; or start it {risk} with '{command}', and set the affinity back once it runs"
@@ -76,7 +76,7 @@ def located(state: ClusterState, names: Iterable[str], node_id: str) -> str:
     return f"volume {', '.join(shown)} on node {node_name(state, node_id)}"
 
 
-def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wait:
+def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str, task: Task | None = None) -> Wait:
     """Return the wait for volumes or bind sources on a node that is down or was removed."""
     where = located(state, names, node_id)
     if lacks_only_daemon(state.nodes.get(node_id)):  # a task still runs there, so nothing is to be removed
@@ -90,7 +90,7 @@ def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wa
         if entry and entry.taken_at:
             command = restore_command(state, (names[0], node_id), "", overwrite=False)
             restore = f"have an admin restore it with '{command}', or "
-        return Wait(text, start + restore + relocation_advice(names[0]))
+        return Wait(text, start + restore + relocation_advice(state, task, names, node_id))
     lost = state.volume_on(names[0], node_id)
     remedy = recovery.advice(state, lost) if lost else ""
     remedy = remedy or f"{start}import a backup on another node with 'swarmpy volume import'"
@@ -102,11 +102,39 @@ def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wa
     return Wait(text, f"{remedy}; or start empty with '{forget}'", is_complete=True)
 
 
-def relocation_advice(name: str) -> str:
-    """Say how to bring a volume or a bind source to another node."""
-    if name.startswith("/"):
-        return f"put a copy of {name} on another node, and then add the constraint node.hostname==NODE"
-    return f"move the volume with 'swarmpy volume move {name} --to NODE'"
+def relocation_advice(state: ClusterState, task: Task | None, names: Sequence[str], node_id: str) -> str:
+    """Say how to bring a task's volumes or bind sources from their node to another.
+
+    The service stops first, or the copy would lack its last writes. The constraint then moves its volumes.
+    """
+    if not names[0].startswith("/"):
+        return f"move the volume with 'swarmpy volume move {names[0]} --to NODE'"
+    paths = ", ".join(names)
+    if task is None or (service := state.services.get(task.service_id)) is None:
+        return f"put a copy of {paths} on another node, and then add the constraint node.hostname==NODE"
+    pins = (text for text in service.view.task_template.placement.constraints if _pins(state, text, node_id))
+    flags = "".join(f"--constraint-rm {_quoted(text)} " for text in pins)
+    flags += "--constraint-add node.hostname==NODE"
+    if not is_reachable(state.nodes.get(node_id)):
+        return (
+            f"put a copy of {paths} on another node, and run 'swarmpy service update {flags} {service.name}'"
+        )
+    return (
+        f"run 'swarmpy service scale {service.name}=0', copy {paths} to another node once it has stopped, "
+        f"and run 'swarmpy service update {flags} --replicas {service.view.replicas or 1} {service.name}'"
+    )
+
+
+def _pins(state: ClusterState, text: str, node_id: str) -> bool:
+    """Return whether a constraint asks for this node by its ID or name."""
+    own = {"node.id": node_id.lower(), "node.hostname": node_name(state, node_id).lower()}
+    parsed = constraints.parse_all((text,)) or ()
+    return any(one.equal and own.get(one.key.lower()) in one.value.lower().split("|") for one in parsed)
+
+
+def _quoted(constraint: str) -> str:
+    """Quote a constraint for a command that is shown in single quotes."""
+    return shlex.quote(constraint).replace("'", '"')
 
 
 def for_missing(state: ClusterState, volume: Volume) -> Wait:
