@@ -440,7 +440,7 @@ class Owner:
             contents = {volume: self._ledger.between(volume, start) for volume in promised}
             contents |= {one.volume: frozenset([one.old]) for one in reversed(result.replacements)}
             releases.returned = WayBack("", shop.user, shop.name, contents, start, source="status")
-        elif result.is_disturbed:
+        elif result.is_disturbed and "the data is as it was" not in result.output.text:
             releases.returned = None
         return result
 
