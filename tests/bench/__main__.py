@@ -82,6 +82,7 @@ BENCHES = (
     Bench("images", 5, "distributing a 200 MB image, compared with a registry", trial=("--megabytes", "5", *ONCE)),
     Bench("log_history", 3, "what keeping logs costs", trial=("--seconds", "1", *ONCE)),
     Bench("routes", 4, "routes over TLS, compared with Traefik", trial=("--routes", "5", "--seconds", "1", *ONCE)),
+    Bench("route_hosts", 5, "a service's 10th and 1,000th host", trial=("--hosts", "20", *ONCE)),
     Bench("forward_auth", 1, "forward authentication, compared with Traefik", trial=("--seconds", "1", *ONCE)),
     Bench("cluster", 8, "cluster startup, recovery and traffic failover times"),
     Bench("under_load", 15, "failed requests during cluster changes", trial=("--requests", "500")),
