@@ -55,6 +55,7 @@ def _set(_now: int, state: ClusterState, command: SetChoices) -> Admitted:
         elif scope == "service" and not command.remove:
             paths = [one.value for one in named if one.kind is kinds.SCRATCH]
             warnings += scratch.obstacles(state, command.name, paths)
+            warnings += scratch.losses(state, command.name, paths)
         if len(after) > max(MAX_VALUES, len(before)):
             raise InvalidArgument(
                 f"{command.name} would have over {MAX_VALUES} choices: end some that 'swarmpy set' lists"

@@ -166,6 +166,24 @@ def obstacles(state: ClusterState, name: str, paths: Collection[str]) -> Iterato
             yield f"a constraint may still keep {name} with {mount.source}: deploy its stack again"
 
 
+def losses(state: ClusterState, name: str, paths: Collection[str]) -> Iterator[str]:
+    """Say what a known database gives up if these paths are called scratch."""
+    if (service := state.service_named(name)) is None:
+        return
+    container = service.view.task_template.container
+    if not (product := databases.of_image(repository_of(container.image))):
+        return
+    mounted = {path for task in state.tasks_of(service.id) for path in task.status.image_volumes}
+    for mount in (one for one in container.mounts if _may_be_data(one)):
+        if not (is_shared(state, mount.source) or state.replicated_named(mount.source)):
+            mounted.add(posixpath.normpath(mount.target))
+    for path in sorted(mounted.intersection(paths)):
+        yield (
+            f"snapshots now leave out {path} of service {name}, and {product} may start empty on another "
+            f"node: unless it is only a cache, run '{SCRATCH.command(name, path, remove=True)}'"
+        )
+
+
 def replaced_paths(state: ClusterState, service: str, container: ContainerSpec) -> list[str]:
     """Return the paths that are called scratch, and at which an update to `container` puts a new mount.
 

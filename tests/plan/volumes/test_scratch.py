@@ -64,7 +64,9 @@ def test_the_choice_ends_a_wait_and_every_later_one(kind):
     [home] = cluster.where()
     set_state(cluster, home, NodeState.DOWN)
     assert cluster.where() == []
-    assert choose(cluster) == ()
+    [warning] = choose(cluster)
+    assert "Redis may start empty" in warning
+    assert "'swarmpy set --rm db scratch=/data'" in warning
     for _ in range(4):
         assert cluster.where() not in ([], [home])
         set_state(cluster, home, NodeState.READY)
@@ -198,3 +200,9 @@ def test_the_images_volume_above_a_mount_is_no_risk_until_it_is_written_to():
 )
 def test_system_paths(source, is_system):
     assert storage.is_system_path(source) is is_system
+
+
+def test_the_choice_is_not_warned_of_for_an_unknown_program():
+    cluster = SharingHarness()
+    cluster.deploy(stateful(mounts=[MOUNTS["named"]]))
+    assert choose(cluster) == ()
