@@ -16,7 +16,16 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, 
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.snapshots import COMMAND_LABEL
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings, User, VolumeSnapshot, VolumeUser
+from swarmpy.model.objects import (
+    Repository,
+    Snapshot,
+    SnapshotScope,
+    SnapshotSettings,
+    StackGrants,
+    User,
+    VolumeSnapshot,
+    VolumeUser,
+)
 from swarmpy.model.snapshots import Manifest, ResticSnapshot, SavedVolume
 from swarmpy.model.streams.snapshots import Outcome
 from swarmpy.model.streams.volumes import LocalVolume
@@ -253,3 +262,19 @@ async def test_a_deployer_restores_its_own_stacks_and_nobody_a_node_that_is_up(l
         await plan(lost, "w2")
     with pytest.raises(NotFound, match="node w9 not found"):
         await plan(lost, "w9")
+
+
+@pytest.mark.parametrize("has_grant", [True, False])
+def test_a_deployer_lists_the_bind_mount_that_its_stack_can_return(sites, has_grant):
+    sites.add("shop_media", {"Type": "bind", "Source": "/srv/media", "Target": "/media"})
+    sites.add("blog_media", {"Type": "bind", "Source": "/srv/blog", "Target": "/media"})
+    sites.put(Put(StackGrants(id="shop", grants=("bind=/srv/media",) if has_grant else ())))
+    sites.record(**{"/srv/media": 1, "/srv/blog": 1})
+    scope = SnapshotScope(reason="release", stack="shop", release=2, volumes=(("/srv/media", "node-w1"),))
+    sites.put(Put(Snapshot(id="undo", scope=scope, started_at=sites.now + SECOND)))
+    access = Access(sites.state, deployer())
+    listed = render.volumes(sites.now, sites.state, access).values()
+    assert [(one["name"], one["state"], one["command"]) for one in listed] == [
+        ("/srv/media", "ok", "")
+    ] * has_grant
+    assert ("undo" in [one["id"] for one in render.listing(sites.state, None, access, "shop")]) is has_grant

@@ -178,6 +178,8 @@ def _own_part(access: Access, run: Snapshot, manifest: ResticSnapshot | None) ->
 
     def is_own(name: str) -> bool:
         time = run.started_at or run.requested_at
+        if access.lists_folder(name, time):
+            return True
         if any(part.name == name for part in stored):
             return any(part.name == name for part in own)
         if scope and scope.stack:
@@ -204,19 +206,21 @@ def volumes(now: int, state: ClusterState, access: Access) -> dict[Key, Json]:
     for key, item in status.protections(now, state).items():
         entry = item.entry
         health = item.health
-        if not access.allows_status(entry):
+        is_only_listed = access.lists_folder(key[0], entry.taken_at or now)  # it returns with its stack
+        if not (is_only_listed or access.allows_status(entry)):
             if not (access.owns(key[0]) and state.volume_on(*key)):
                 continue
             if entry.taken_at:  # it is of another volume with that name
                 entry = replace(entry, taken_at=0, restic_id="", size=0, space=0)
                 health = "pending"
+        has_command = entry.taken_at and not is_only_listed
         found[key] = (
             {"name": key[0], "node": {"id": key[1], "name": entry.node_name}, "size": entry.size}
             | {"state": health, "last_good_at": _time(entry.taken_at)}
             | {"error": "" if access.user else item.error}
             | {"restic_id": entry.restic_id, "directory": entry.directory}
             | {"left_out": entry.left_out, "space": entry.space}
-            | {"command": restore_points.to_last_good(state, entries, key) if entry.taken_at else ""}
+            | {"command": restore_points.to_last_good(state, entries, key) if has_command else ""}
         )
     return found
 

@@ -12,7 +12,7 @@ from swarmpy.model.errors import PermissionDenied
 from swarmpy.model.grants import Grant
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import User, VolumeRestore, VolumeSnapshot
-from swarmpy.model.snapshots import Manifest, Part, SavedVolume
+from swarmpy.model.snapshots import Manifest, Part, SavedVolume, is_path
 from swarmpy.plan.access.commands import check_rolled_back, owns_data
 from swarmpy.plan.access.ownership import Owner, fitting_stacks, known_stacks, stack_of
 from swarmpy.plan.volumes.saved import volume_entries
@@ -125,6 +125,12 @@ class Access:
         except PermissionDenied:
             return False
         return True
+
+    def lists_folder(self, name: str, taken_at: int) -> bool:
+        """Return whether a deployer's stack can return a bind source, and already had it at a time (ns)."""
+        if not is_path(name) or not any(self.may_roll_back(stack, name) for stack in self._owners):
+            return False
+        return any(one.created_at <= taken_at for one in self._state.bind_sources_at(name) if one.users)
 
     def check(self, manifests: Iterable[Manifest], restores: Iterable[VolumeRestore]) -> None:
         """Raise PermissionDenied unless the entries that the restores read are allowed."""
