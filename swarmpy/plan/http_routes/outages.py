@@ -12,6 +12,7 @@ from swarmpy.plan.orchestrator.failures import is_current_failure, log_task
 from swarmpy.plan.orchestrator.resumption import is_unsupervised
 from swarmpy.plan.orchestrator.update_failures import (
     PAUSED,
+    return_advice,
     rollback_command,
 )
 from swarmpy.plan.releases import history
@@ -70,8 +71,9 @@ def _advice(state: ClusterState, service: Service) -> str:
         and _can_roll_back(state, service)
     ):
         advice = f"run '{rollback_command(state, service)}'"
-        may_have_migrated = status_text.update_reason(update.message) == "may-have-migrated"
-        return f"if the previous version can still read its data, {advice}" if may_have_migrated else advice
+        if status_text.update_reason(update.message) != "may-have-migrated":
+            return advice
+        return f"if the previous version can still read its data, {advice}{return_advice(state, service)}"
     if any(log_task(task) and is_current_failure(service, task) for task in state.tasks_of(service.id)):
         return f"run 'swarmpy service logs {service.name}' to see why"
     return f"run 'swarmpy service ps --no-trunc {service.name}' to see why"

@@ -21,9 +21,11 @@ from swarmpy.plan.lookup.namespaces import bypassed_owner
 from swarmpy.plan.lookup.needs import affects_routes, routed_in_front
 from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
+from swarmpy.plan.releases.data import return_command, unrepaired_failure
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes import checkpoints, data
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
+from swarmpy.plan.volumes.saved import repositories
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.plan.settings import specs as settings
@@ -110,6 +112,8 @@ def fail_update(
             reason += f"; {migration_note(source, rollback_command(state, service))}"
             if checkpoint is not None:
                 advice = f"; otherwise {checkpoints.restore_advice(state, checkpoint)}"
+            else:
+                advice = return_advice(state, service)
         return _pause(service, status, PAUSED, f"update paused {reason}{advice}")
     try:
         rolled_back = _roll_back(now, state, service, f"{MESSAGE_ROLLED_BACK} {reason}{advice}")
@@ -131,6 +135,18 @@ def rollback_command(state: ClusterState, service: Service) -> str:
     if stack and (latest is None or service.name in latest.changed):
         return f"swarmpy stack rollback {stack}"
     return f"swarmpy service rollback {service.name}"
+
+
+def return_advice(state: ClusterState, service: Service) -> str:
+    """Return a clause with the command that undoes the service's failed release with its data, or ""."""
+    latest = _latest_release(state, service)
+    if latest is None or latest.data or service.name not in latest.changed or not repositories(state):
+        return ""
+    first = unrepaired_failure(state, latest.stack, latest.number) or latest
+    if first.lacks_data or not first.snapshot:
+        return ""
+    command = return_command(first.stack, first.snapshot)
+    return f"; otherwise run '{command}' to return to the code and data from before release {first.number}"
 
 
 def migration_note(source: str, command: str) -> str:

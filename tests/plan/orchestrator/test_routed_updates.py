@@ -6,13 +6,17 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model.commands import UpdateCluster
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.objects import Release, Repository, SnapshotSettings
 from swarmpy.model.route_probes import ANSWER, OPTIONAL, PASS, PREFER_PASS, SUCCEED
 from swarmpy.model.specs import service_view
 from swarmpy.model.specs.defaults import service_with_defaults
 from swarmpy.plan.diagnostics.drain_progress import departures
+from swarmpy.plan.http_routes import outages
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.orchestrator.update_failures import fail_update
+from swarmpy.plan.releases import specs
 from swarmpy.state.changes import Put
 from tests.plan.orchestrator.routed_site import BIND, ROUTE, VOLUME, Site
 
@@ -365,3 +369,28 @@ def test_the_last_good_task_is_kept_as_the_baseline_until_an_update_completes():
     assert good.id in site.state.tasks
     site.advance(60)
     assert (site.service.update.state, len(site.tasks())) == ("completed", 1)
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_named"),
+    [({}, True), ({"snapshot": ""}, False), ({"lacks_data": True}, False), ({"changed": ("other",)}, False)],
+)
+def test_a_paused_update_names_the_snapshot_that_undoes_its_release(fields, is_named):
+    site = Site(mount=BIND, affinity="auto")
+    site.release("app:2")
+    site.stop_old()
+    raw = json.loads(site.service.spec)
+    raw["Labels"][NAMESPACE_LABEL] = "shop"
+    settings = SnapshotSettings(repository=Repository(location="built-in", password="p"))
+    kept = specs.of_service(site.state, site.service)
+    release = Release(id="r2", stack="shop", number=2, changed=("web",), snapshot="abc")
+    site.put(
+        Put(replace(site.service, spec=json.dumps(raw))),
+        Put(replace(site.state.cluster, snapshots=settings)),
+        Put(Release(id="r1", stack="shop", number=1, state="succeeded", specs=(kept.id,))),
+        Put(kept),
+        Put(replace(release, **fields)),
+    )
+    site.crash(site.newest())
+    for text in (site.service.update.message, outages._advice(site.state, site.service)):
+        assert ("otherwise run 'swarmpy stack rollback --data --at abc shop'" in text) is is_named

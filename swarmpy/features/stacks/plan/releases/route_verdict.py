@@ -18,6 +18,7 @@ from swarmpy.plan.orchestrator.update_failures import (
     fail_update,
     foreign_data,
     migration_note,
+    return_advice,
 )
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes.checkpoints import image_of
@@ -67,6 +68,7 @@ def _fail(now: int, state: ClusterState, release: Release, service: Service, rea
     if not is_upgrade or service.view.update.failure_action == "continue":
         return list(fail_update(now, state, replace(service, update=reopened), reason).changes)
     message = f"update paused {reason}; {migration_note(source, _undo_command(state, release, service))}"
+    message += return_advice(state, service)
     return [Put(replace(service, update=replace(reopened, state=PAUSED, message=message)), message)]
 
 
