@@ -6,11 +6,13 @@ import re
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.data_rollback.plan.choice import restores_of
 from swarmpy.features.snapshots.plan.selection import select, with_folder
 from swarmpy.features.stacks.plan.releases import coverage
-from swarmpy.model.errors import PermissionDenied
+from swarmpy.model.errors import FailedPrecondition, PermissionDenied
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import (
+    ForeignWriter,
     ImageVolume,
     Release,
     Repository,
@@ -19,6 +21,7 @@ from swarmpy.model.objects import (
     User,
     VolumeUser,
 )
+from swarmpy.model.snapshots import SavedVolume
 from swarmpy.model.storage import MAX_BIND_BYTES
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.access.commands import check_rolled_back
@@ -52,6 +55,11 @@ def cluster(*services):
     h.settle()
     h.put(Put(Release(id="release", stack="shop", number=1, state="succeeded", project="/home/shop")))
     return h
+
+
+def report_writer(h, name, writer):
+    node = h.state.nodes[f"node-{name}"]
+    h.put(Put(replace(node, description=replace(node.description, foreign_writers=(writer,)))))
 
 
 def outcome(h, lacking=(), began_at=None, extra=()):
@@ -160,3 +168,19 @@ def test_a_deployer_rolls_back_only_a_bind_source_that_its_stack_uses_alone_with
     for path in ("/srv/b", "/srv/unused"):
         with pytest.raises(PermissionDenied):
             check_rolled_back(h.state, user, "shop", path)
+
+
+@pytest.mark.parametrize(
+    ("mounted", "written"),
+    [(UPLOADS, "uploads"), (bind("/srv/db"), "/srv/db"), (mount("db", **BOUND), "/srv/db")],
+)
+def test_a_return_is_refused_at_once_while_a_plain_container_writes_to_the_data(mounted, written):
+    h = cluster(service("shop_app", mounted))
+    name = mounted["Source"]
+    stored = {"restic_id": "r", "snapshot_id": "s", "taken_at": 1}
+    entries = {(name, NODE): SavedVolume(name=name, node_id=NODE, node_name="w1", **stored)}
+    report_writer(h, "w2", ForeignWriter(written, "elsewhere"))
+    assert [one.name for one in restores_of(h.state, entries)] == [name]
+    report_writer(h, "w1", ForeignWriter(written, "side"))
+    with pytest.raises(FailedPrecondition, match=r"container side on node w1 .*'docker stop side'"):
+        restores_of(h.state, entries)

@@ -13,6 +13,7 @@ from swarmpy.model.commands import RemoveService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.objects import Release, ReleaseData, ReleaseSpec, Service, StoredValue, VolumeRestore
 from swarmpy.model.specs import service_view
+from swarmpy.model.storage import noun_of
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.orchestrator.slots import service_slots
@@ -144,6 +145,7 @@ def restores_of(state: ClusterState, entries: Entries) -> list[VolumeRestore]:
     restores = []
     for (name, node_id), entry in sorted(entries.items()):
         _check_node(state, name, node_id)
+        _check_writers(state, name, node_id)
         if entry.copy and node_id != entry.node_id:
             raise FailedPrecondition(
                 f"volume {name} has moved, and its snapshot is only on node {entry.node_name}: see "
@@ -182,6 +184,18 @@ def _check_node(state: ClusterState, name: str, node_id: str) -> None:
         )
     if not is_active(node):
         raise FailedPrecondition(f"{where}, where no task could start again: set the node to active first")
+
+
+def _check_writers(state: ClusterState, name: str, node_id: str) -> None:
+    """Refuse before anything stops. The node would refuse only when it replaces the data."""
+    own = {name, coverage.folder_of(state, (name, node_id))} - {""}
+    for writer in state.nodes[node_id].description.foreign_writers:
+        if writer.source in own:
+            raise FailedPrecondition(
+                f"container {writer.container} on node {node_name(state, node_id)} can write to "
+                f"{noun_of(name)} {name}, so nothing was changed: run 'docker stop {writer.container}' "
+                "there, and try again in a few seconds"
+            )
 
 
 def with_stopped_jobs(
