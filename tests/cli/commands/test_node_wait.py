@@ -133,3 +133,12 @@ def test_requests_count_while_volumes_are_moved_before_the_drain():
         wait_for_node(
             SimpleNamespace(get=lambda *_, **__: REPORT | {"tasks": []}), "id", "drain", requests=requests
         )
+
+
+@pytest.mark.parametrize("left", [True, False])
+def test_wait_that_fails_for_one_task_says_whether_others_still_need_the_node(left):
+    stays = MOVING | {"service": "web", "error": "no other node can take its volume"}
+    other = MOVING | {"name": "db.1", "left": left}
+    with pytest.raises(CommandError) as error:
+        wait_for_node(Replies(REPORT | {"tasks": [stays, other]}), "id", "drain")
+    assert ("Other tasks are still moving: keep node w1 up" in str(error.value)) is not left

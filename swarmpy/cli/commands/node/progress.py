@@ -137,7 +137,13 @@ def _check(status: dict[str, Any], availability: str) -> None:
                 f"see 'swarmpy explain {service}'. To stop it all the same, run 'swarmpy service update "
                 f"--label-add io.swarmpy.move-timeout=0s {service}'"
             )
-        raise CommandError(escape_control(f"{text}: {item['error']}. The leader keeps trying: {advice}."))
+        text += f": {item['error']}. The leader keeps trying: {advice}."
+        if any(not task["left"] and not task.get("error") for task in status["tasks"]):
+            text += (
+                f" Other tasks are still moving: keep node {name} up until 'swarmpy volume ls' shows no "
+                "volume as moving."
+            )
+        raise CommandError(escape_control(text))
     if status["state"] == "down":
         raise CommandError(
             f"node {name} is down, so it cannot confirm the change: its tasks are rescheduled, but their "
