@@ -253,6 +253,7 @@ NOT_TIMED = {
     **dict.fromkeys(("address add", "address rm", "address resume"), "needs keepalived or a DNS provider"),
     "user resume": "applies only after a restore",
     "stack clone": "takes as long as its data; the lab's test of clones times it",
+    "stack hand-back": "applies only after a take-over of a Compose project, and prints its own downtime",
     "net peers": "needs WireGuard",
     **dict.fromkeys(("snapshot verify", "snapshot rm"), "follows a restic run for every volume"),
     "volume replicate": "needs DRBD; see `replication`",
