@@ -103,8 +103,8 @@ def choose_volumes(
     reason = coverage.obstacle(state, present, entries.keys(), moment.taken_at, is_undo=is_undo)
     if reason and not named:
         text = (
-            f"not all of the data can go back to {when}: {reason}. Nothing was changed. To go on, add the "
-            f"names of those that should go back; the snapshot has {', '.join(sorted(stored))}"
+            f"not all of the data can go back to {when}: {reason}. Nothing was changed. To return only "
+            f"some of the data, add one or more of these names to the command: {', '.join(sorted(stored))}"
         )
         raise FailedPrecondition(_with_advice(moment, text))
     choice = Choice()

@@ -83,7 +83,7 @@ def _around(parts: Iterable[Part], time: int) -> list[Part]:
 
 def _offer(offers: Iterable[str]) -> str:
     if text := "; ".join(offers):
-        return f"The nearest snapshots that have it: {text}"
+        return f"The nearest snapshots with that data: {text}"
     return "Choose another in 'swarmpy snapshot ls'"
 
 
