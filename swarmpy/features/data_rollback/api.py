@@ -34,10 +34,10 @@ from swarmpy.plan.access.commands import check_rolled_back
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import data, history
+from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.plan.volumes.mounts import node_name
-from swarmpy.plan.volumes.saved import Key, short_time
+from swarmpy.plan.volumes.saved import Key, return_command, short_time
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import call_node
 from swarmpy.streams.fan_out import ask_each
@@ -225,7 +225,7 @@ class DataRollbackApi:
             return []
         if release.is_standalone:
             return way_back(state, kept[0].id, ((one.name, one.target) for one in kept))
-        return [f"To return to the present: {data.return_command(release.stack, kept[0].id)}"]
+        return [f"To return to the present: {return_command(release.stack, kept[0].id)}"]
 
     async def _find(self, state: ClusterState, stack: str, params: Body, target: Release | None) -> Moment:
         """Look up the snapshot that a request means. Raises ClusterError."""
@@ -321,7 +321,7 @@ def _choices(stack: str, items: list[render.Json]) -> str:
         for item in whole
         if item in shown
     )
-    command = data.return_command(stack, "ID")
+    command = return_command(stack, "ID")
     return f"Run '{command}' with an ID from 'swarmpy snapshot ls --stack {stack}'{''.join(lines)}"
 
 

@@ -21,11 +21,10 @@ from swarmpy.plan.lookup.namespaces import bypassed_owner
 from swarmpy.plan.lookup.needs import affects_routes, routed_in_front
 from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
-from swarmpy.plan.releases.data import return_command, unrepaired_failure
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes import checkpoints, data
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
-from swarmpy.plan.volumes.saved import repositories
+from swarmpy.plan.volumes.saved import repositories, return_command
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.plan.settings import specs as settings
@@ -138,15 +137,19 @@ def rollback_command(state: ClusterState, service: Service) -> str:
 
 
 def return_advice(state: ClusterState, service: Service) -> str:
-    """Return a clause with the command that undoes the service's failed release with its data, or ""."""
+    """Return a clause with the command that undoes the service's failed release with its data, or "".
+
+    There is none right after another failed release, whose damage the snapshot may have.
+    """
     latest = _latest_release(state, service)
     if latest is None or latest.data or service.name not in latest.changed or not repositories(state):
         return ""
-    first = unrepaired_failure(state, latest.stack, latest.number) or latest
-    if first.lacks_data or not first.snapshot:
+    releases = state.indexes["release", "stack"][latest.stack].values()
+    follows_failure = any(one.number == latest.number - 1 and one.state == "failed" for one in releases)
+    if latest.lacks_data or not latest.snapshot or follows_failure:
         return ""
-    command = return_command(first.stack, first.snapshot)
-    return f"; otherwise run '{command}' to return to the code and data from before release {first.number}"
+    command = return_command(latest.stack, latest.snapshot)
+    return f"; otherwise run '{command}' to return to the code and data from before release {latest.number}"
 
 
 def migration_note(source: str, command: str) -> str:

@@ -1,9 +1,7 @@
-"""Which releases may have changed their stack's data, and the command that returns to a snapshot."""
+"""Which releases may have changed their stack's data."""
 
-import shlex
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterator
 
-from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.labels import cron
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.model.specs import SECOND, ServiceSpec, service_view
@@ -15,12 +13,6 @@ MAX_LEAD = 120 * SECOND
 """A snapshot that is older than its release by more than this belongs to an earlier attempt."""
 LIFETIME = 7 * DAY
 """How long the snapshot that undoes a release or a command is kept."""
-
-
-def return_command(stack: str, snapshot_id: str, names: Iterable[str] = ()) -> str:
-    """Return the command that takes a stack, or only the volumes `names`, back to a snapshot."""
-    words = ("--data", "--at", snapshot_id[:SHORT_ID_LENGTH], stack, *names)
-    return shlex.join(("swarmpy", "stack", "rollback", *words))
 
 
 def is_unscheduled_job(spec: ServiceSpec) -> bool:

@@ -1,7 +1,7 @@
 """What the recorded snapshots say of volumes. The advice for a lost volume depends on it."""
 
 import shlex
-from collections.abc import Mapping, Set
+from collections.abc import Iterable, Mapping, Set
 from datetime import UTC, datetime
 
 from msgspec.structs import replace
@@ -169,6 +169,12 @@ def without_snapshot(state: ClusterState, key: Key, reason: str) -> str:
 def short_time(at: int) -> str:
     """Format a time (ns) to the second, as --at accepts it."""
     return f"{datetime.fromtimestamp(at // SECOND, UTC):%FT%TZ}"
+
+
+def return_command(stack: str, snapshot_id: str, names: Iterable[str] = ()) -> str:
+    """Return the command that takes a stack, or only the volumes `names`, back to a snapshot."""
+    words = ("--data", "--at", snapshot_id[:SHORT_ID_LENGTH], stack, *names)
+    return shlex.join(("swarmpy", "stack", "rollback", *words))
 
 
 def restore_command(state: ClusterState, key: Key, snapshot_id: str, *flags: str, overwrite: bool) -> str:

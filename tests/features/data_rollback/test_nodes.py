@@ -32,9 +32,9 @@ from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.orchestrator.update_failures import rollback_command
 from swarmpy.plan.problem_types import DAY, Facts
 from swarmpy.plan.releases import history
-from swarmpy.plan.releases.data import return_command
 from swarmpy.plan.restore import restore as restore_state
 from swarmpy.plan.settings.specs import with_routes, with_values
+from swarmpy.plan.volumes.saved import return_command
 from swarmpy.ports.audit import current_caller
 from swarmpy.sim.fakes.snapshots.restic import SimLiveVolumes, SimRestic
 from tests.features.data_rollback.shop import HOMES, SERVICES, Shop, slow_commits

@@ -3,7 +3,7 @@
 import pytest
 
 from swarmpy.features.status.api import render
-from swarmpy.plan.releases.data import return_command
+from swarmpy.plan.volumes.saved import return_command
 from swarmpy.sim.fakes.terminal import simulated_clients
 from swarmpy.sim.mutants.base import patched
 from swarmpy.sim.scenarios.owner import SHORTCUTS, OwnerScenario

@@ -20,7 +20,7 @@ from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.releases import data, history, specs
 from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.mounts import node_name
-from swarmpy.plan.volumes.saved import Key, short_time
+from swarmpy.plan.volumes.saved import Key, return_command, short_time
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
@@ -54,7 +54,7 @@ def code_of(state: ClusterState, stack: str, moment: Moment) -> tuple[ClusterSta
         if not (pruned := {spec.name for spec in pushed if spec.pushed_image not in state.images}):
             return state, release
         problem = f"the image that {listed(pruned)} had in release {release.number} was pruned"
-    command = data.return_command(stack, moment.id or "ID", ("--to", str(present)))
+    command = return_command(stack, moment.id or "ID", ("--to", str(present)))
     raise FailedPrecondition(
         f"{problem}, so nothing was changed. If the present code can read the data of that time, return the "
         f"data alone with '{command}'"

@@ -23,9 +23,9 @@ from swarmpy.plan.access.commands import check_volume
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.levels import require_gate
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import data, history
+from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.renewal import volumes_to_renew
-from swarmpy.plan.volumes.saved import Key
+from swarmpy.plan.volumes.saved import Key, return_command
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.kept_data import Kept, keep_held
@@ -93,9 +93,7 @@ class RenewalApi:
                 reason = "; ".join(kept.warnings) or f"no snapshot was taken of {min(lacking)[0]}"
                 raise FailedPrecondition(f"{reason}. Nothing was renewed: try again, or {_BY_HAND}")
             if scope.stack and kept.volumes:
-                command = data.return_command(
-                    scope.stack, kept.id, sorted({one.name for one in kept.volumes})
-                )
+                command = return_command(scope.stack, kept.id, sorted({one.name for one in kept.volumes}))
                 kept.notes = [f"To get the earlier data back: {command}"]
             try:
                 await control.submit(EmptyVolumes(id=self._context.new_id(), holder=holder, names=names))

@@ -12,8 +12,8 @@ from swarmpy.features.stacks.plan.releases import coverage
 from swarmpy.model.objects import Snapshot, VolumeSnapshot
 from swarmpy.model.snapshots import REPLACED, Part, ResticSnapshot, stored_name
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import data, history
-from swarmpy.plan.volumes.saved import Key, data_of, last_good, restore_command
+from swarmpy.plan.releases import history
+from swarmpy.plan.volumes.saved import Key, data_of, last_good, restore_command, return_command
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -86,7 +86,7 @@ class StackPoints:
                 stored = {key: self._access.owns(key[0]) for key in run.local_keys if key in self._keys}
             release = self._release(run, manifest)
             if release and self._is_whole(run, frozenset(map(self._present, stored))):
-                found[run.id] = Point([data.return_command(self._stack, run.id)], release, is_whole=True)
+                found[run.id] = Point([return_command(self._stack, run.id)], release, is_whole=True)
             elif stored or (due and not (manifest and _lists_volumes(manifest))):
                 allowed = (key for key, is_allowed in stored.items() if is_allowed)
                 commands = [_command(self._state, key, run.id, self._present(key)[1]) for key in allowed]

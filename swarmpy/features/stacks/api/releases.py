@@ -32,7 +32,8 @@ from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.diagnostics import earlier_failures, release_outcome
 from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.releases import history, specs
-from swarmpy.plan.releases.data import has_changed_other_data, return_command
+from swarmpy.plan.releases.data import has_changed_other_data
+from swarmpy.plan.volumes.saved import return_command
 from swarmpy.state.cluster_state import ClusterState
 
 

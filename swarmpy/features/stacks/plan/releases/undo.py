@@ -12,6 +12,7 @@ from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.releases import data, history
 from swarmpy.plan.volumes import saved
 from swarmpy.plan.volumes.data import is_database
+from swarmpy.plan.volumes.saved import return_command
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_DEFAULT_AGE = DAY
@@ -37,7 +38,7 @@ def command(state: ClusterState, release: Release) -> str:
         return ""
     if release.snapshot is None and (last := history.predecessor(state, release)):
         return by_release(release.stack, last.number)
-    return data.return_command(release.stack, release.snapshot) if release.snapshot else ""
+    return return_command(release.stack, release.snapshot) if release.snapshot else ""
 
 
 def by_release(stack: str, number: int, names: tuple[str, ...] = ()) -> str:
@@ -54,7 +55,7 @@ def first_failure(state: ClusterState, release: Release) -> Release:
 
 def before_release(state: ClusterState, stack: str, snapshot_id: str) -> Iterator[str]:
     """Yield what a deployment prints about its snapshot. After a failure, that has the damage."""
-    own = data.return_command(stack, snapshot_id)
+    own = return_command(stack, snapshot_id)
     failure = data.unrepaired_failure(state, stack)
     if not (history.latest(state, stack) or history.service_names(state, stack)):
         yield f"to get the data from before this release back: {own}"
