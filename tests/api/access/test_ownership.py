@@ -408,15 +408,24 @@ async def test_canaries(team: Team) -> None:
 
 
 async def test_nodes_are_not_asked_about_a_refused_bind(team: Team, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(team.admin.control, "open_stream", lambda *_: pytest.fail("a node was asked"))
+    open_stream, asked = team.admin.control.open_stream, []
+
+    def record(node, kind, request):
+        asked.append((kind, request))
+        return open_stream(node, kind, request)
+
+    monkeypatch.setattr(team.admin.control, "open_stream", record)
     source = mount(Type="bind", Source="/root/.ssh", ReadOnly=True)
     refused(await deploy(team.ci, Services=[service("shop_web", source)]), "bind-ro=/root/.ssh")
+    assert asked == []
     (team.directory / "site.conf").write_text("server {}")
     (team.directory / "site.conf").chmod(0o644)
     text = "services: {web: {image: nginx, volumes: ['./site.conf:/etc/site.conf:ro']}}"
     code, output = await team.deploy_file("swarmpy", team.ci, text)
     assert code == 0, output
     assert (container_of(team).mounts, container_of(team).configs[0].path) == ((), "/etc/site.conf")
+    about_own_network = ("engine.local-networks", {"names": ("shop_default",)})
+    assert [one for one in asked if one != about_own_network] == []
 
 
 @pytest.mark.parametrize(
