@@ -24,12 +24,15 @@ from swarmpy.state.cluster_state import ClusterState
 
 def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
     """Return the ingress network's table with the routes, their settings and their tasks' ports."""
-    owners = {route.address: service.id for service, route in cluster_routes(state)}
     routes: dict[str, list[Route]] = {}
-    for key in dict.fromkeys(owners.values()):
+    for service, route in cluster_routes(state):
+        routes.setdefault(service.id, []).append(route)
+    for key, own in routes.items():
         spec = state.services[key].view
-        # The label's order stays, so that a host that is appended does not rename its backend.
-        routes[key] = [route for route in spec.routes if owners.get(route.address) == key]
+        if gate_is_open(state):  # until then, leaders of both releases must build the same table
+            # The label's order stays, so that a host that is appended does not rename its backend.
+            owned = {route.address for route in own}
+            routes[key] = [route for route in spec.routes if route.address in owned]
         if spec.is_scaled_to_zero:
             routes[key] = [route._replace(hold_timeout=0) for route in routes[key]]
     draining = (one.id for one in state.nodes if is_draining(one))
