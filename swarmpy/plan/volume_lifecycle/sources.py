@@ -206,6 +206,20 @@ def idle_warning(state: ClusterState, restored: Volume) -> str:
     )
 
 
+def check_still_up(before: ClusterState, state: ClusterState, command: RestoreVolumes) -> None:
+    """Refuse to treat a node as lost that was up when the request began. Raises FailedPrecondition.
+
+    Its tasks may still run, and their other volumes would go back too, which the user has not asked for.
+    """
+    was_up = is_reachable(before.nodes.get(command.node_id))
+    if was_up and not is_reachable(state.nodes.get(command.node_id)):
+        raise FailedPrecondition(
+            f"node {node_name(before, command.node_id)} has just gone down, and may still run its tasks. "
+            "Nothing was changed. Try again when it is back. If it is lost, repeat the command now: that "
+            "restores all volumes of those tasks on another node"
+        )
+
+
 def with_remainder(state: ClusterState, manifest: Manifest, command: RestoreVolumes) -> list[RestoreVolumes]:
     """Return the command and, if it repeats a restore that failed halfway, one for the volumes still lost.
 

@@ -131,6 +131,7 @@ class RestoresApi:
         async with output.reporting():
             control = self._context.unfiltered_control()
             state = await wait_until_stored(control, query.get("snapshot", ""), output.emit)
+            before = state
             if (user := restricted_user()) is not None:
                 check_data(state, user, new_name)
                 if query.get("cluster"):
@@ -153,6 +154,7 @@ class RestoresApi:
                 overwrite=overwrite,
                 found_on=[copy.node.id for copy in existing.copies],
             )
+            sources.check_still_up(before, state, command)
             commands = sources.with_remainder(state, manifest, command) if new_name == name else [command]
             await chooser.check_exact(manifest, commands)
             if body.strict_flag(request, "no-snapshot"):
