@@ -7,7 +7,7 @@ The scenario's invariants:
 
 - `exact-rows`: a command gives the rows that it promised, or changes nothing.
 - `way-back`: replaced rows have one way back. It works for a week and 10 releases, unless the user is
-  notified of its loss.
+  notified of its loss. After a later job, the undo of `service restore` may ask for its volumes' names.
 - `no-lost-row`: no other volume loses an acknowledged row, so no task starts without its data. Only a slot
   of several replicas may leave its image's `VOLUME` behind, for another node after a fault.
 - `one-folder`: all writers of a volume have the same copy.

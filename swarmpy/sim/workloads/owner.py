@@ -14,7 +14,16 @@ from swarmpy.sim.checkers.rows import DAY, WEEK, Contents, Ledger, Replacement, 
 from swarmpy.sim.fakes.environment import SimMachine, Simulation
 from swarmpy.sim.fakes.terminal import Output
 from swarmpy.sim.runtime.clock import EPOCH_NS
-from swarmpy.sim.workloads.shops import BAD_JOB, BAD_WEB, LAYOUTS, Applications, Code, Shop, migration_of
+from swarmpy.sim.workloads.shops import (
+    BAD_JOB,
+    BAD_WEB,
+    GOOD_JOB,
+    LAYOUTS,
+    Applications,
+    Code,
+    Shop,
+    migration_of,
+)
 
 OWNER, DEPLOYER = "root", "dana"
 LOOKALIKE = "acme_prod"
@@ -37,6 +46,7 @@ _RESTORE = re.compile(
     r"swarmpy snapshot restore(?: --overwrite| --(?:at|from|node) [\w:-]+)+ ([a-z\d/][\w/.-]*\w)"
 )
 _RESTORE_NODE = re.compile(r"swarmpy snapshot restore --from \w+(?=')")
+_NAMES_TO_ADD = re.compile(r"the snapshot lacks .* these names to the command: ([\w/]+(?:, [\w/]+)*)")
 _UNCHANGED = re.compile(r"has not changed|Nothing was changed")
 _CHECKPOINT = re.compile(r"'(swarmpy service restore \w+)' to return to the image and the data of (.*?) UTC")
 _GONE = re.compile(r"snapshot.* (erased|lost)\b", re.IGNORECASE)
@@ -109,6 +119,8 @@ class Owner:
         self._favourite = rng.choice(self.shops)
         self._releases = {shop.name: _Releases() for shop in self.shops}
         self._ways_back: list[WayBack] = []
+        self._service_undos: dict[str, int] = {}
+        """The commands that undo a `service restore`, each with the number of container starts by then."""
         self._version = 1
         self._held: set[str] = set()
         """The web images that wait for a job that always fails."""
@@ -420,12 +432,25 @@ class Owner:
         shop = next(shop for shop in self.shops if shop.name == way.stack)
         self._sim.trace.emit("model", f"following {way}")
         result = await self._bring_back(shop, way.user, way.command, way.contents, may_disturb=may_disturb)
+        if names := self._names_to_add(way, result):
+            await self._follow(replace(way, command=f"{way.command} {names}"), may_disturb=may_disturb)
+            return
         if result.output.code and not result.is_disturbed and not await self._may_be_gone(way):
             self._violate("way-back", f"{way} failed: {result.output.text}")
         if result.replacements:
             self.counts["ways back"] += 1
             self._on_replaced(shop, is_rollback="rollback" in way.command)
         await self._note_ways_back(shop, result)
+
+    def _names_to_add(self, way: WayBack, result: Result) -> str:
+        """Return the volumes that the undo of a `service restore` asks for. It may, once a job has run."""
+        found = _NAMES_TO_ADD.search(result.output.text)
+        if found is None or way.command not in self._service_undos:
+            return ""
+        for _, stack, image in self._applications.starts[self._service_undos[way.command] :]:
+            if stack == way.stack and image.startswith((GOOD_JOB, BAD_JOB)):
+                return found[1].replace(",", "")
+        return ""
 
     async def _bring_back(
         self, shop: Shop, user: str, command: str, promised: Contents, *, may_disturb: bool = True
@@ -435,6 +460,12 @@ class Owner:
         result = await self._run(user, command, promised, may_disturb=may_disturb)
         if not _RETURN.match(command):
             return result
+        if (
+            "service restore" in command
+            and result.replacements
+            and (undo := _ROLLBACK.search(result.output.text))
+        ):
+            self._service_undos[undo[0]] = len(self._applications.starts)
         releases = self._releases[shop.name]
         if result.replacements or result.output.code == 0:
             contents = {volume: self._ledger.between(volume, start) for volume in promised}

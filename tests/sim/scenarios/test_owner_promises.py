@@ -3,6 +3,7 @@
 import pytest
 
 from swarmpy.features.status.api import render
+from swarmpy.plan.releases import data
 from swarmpy.plan.volumes.saved import return_command
 from swarmpy.sim.fakes.terminal import simulated_clients
 from swarmpy.sim.mutants.base import patched
@@ -34,8 +35,32 @@ class FailureAfterReturn(OwnerScenario):
             self.followed.append(way)
 
 
-def run(patches=()):
-    scenario = FailureAfterReturn()
+class ReleaseAfterRestore(OwnerScenario):
+    """Restores one service with its folder, perhaps releases a commit, and then undoes the restore."""
+
+    def __init__(self, has_release):
+        super().__init__(4, 1, 0, (), None)
+        self._has_release = has_release
+        self.followed = []
+
+    async def main(self):
+        self.sim.heal()
+        await self._wait_for(self._missing_nodes)
+        owner = self.owner
+        shop = owner.shops[0]
+        await owner.begin()
+        await owner._release_once(shop, {})
+        await owner._restore_with_folder(shop)
+        way = owner._ways_back[-1]
+        assert way.contents.keys() == set(shop.volumes_of("web"))
+        if self._has_release:
+            await owner._release_once(shop, {})
+        await owner._follow(way)
+        self.followed.append(way)
+
+
+def run(patches=(), scenario=None):
+    scenario = scenario or FailureAfterReturn()
     with simulated_clients(), patched([*SHORTCUTS, *patches]):
         outcome = scenario.run()
     return outcome.violation, scenario.followed
@@ -60,3 +85,18 @@ def test_an_undo_of_the_return_that_gives_other_rows_is_found():
 
     violation, _ = run([(render, "last_return", with_wrong_snapshot)])
     assert violation.rule == "exact-rows"
+
+
+def test_the_undo_of_a_service_restore_gives_its_rows_by_name_after_a_later_job():
+    scenario = ReleaseAfterRestore(has_release=True)
+    violation, [way] = run(scenario=scenario)
+    assert violation is None
+    assert scenario.owner._ways_back[-1].printed_at > way.printed_at
+    assert scenario.owner._ways_back[-1].contents.keys() == way.contents.keys()
+
+
+@pytest.mark.full
+def test_an_undo_of_a_service_restore_that_needs_names_without_a_later_job_is_found():
+    patch = (data, "has_changed_other_data", lambda *_: True)
+    violation, _ = run([patch], ReleaseAfterRestore(has_release=False))
+    assert violation.rule == "way-back"
