@@ -20,7 +20,7 @@ from swarmpy.ports import NetworkError
 HEALTH_TIMEOUT = 2.0
 _IFINDEX_FILE = "ifindex"
 _SHELL = Path("/bin/sh").resolve()
-"""keepalived 2.3 disables a script whose path has a symbolic link."""
+"""The shell's real path, because keepalived 2.3 disables a script whose path has a symbolic link."""
 _HEALTH_REQUEST = f"GET {HEALTH_PATH} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode()
 _PROXY_HEADER = b"PROXY UNKNOWN\r\n"
 
@@ -35,7 +35,10 @@ class Keepalived:
         self._applied: tuple[Assignment, Link, bool] | None = None
         self._relayed: tuple[Link, str] | None = None
         self._preambles = [b"", _PROXY_HEADER]
-        """What may have to precede a request, with the one that worked last in front."""
+        """The bytes to send before a health request: nothing, or a PROXY protocol header.
+
+        The first entry is used, and the two are swapped after a request that gets neither 200 nor 503.
+        """
 
     async def locate(self) -> Link | None:
         """Return the link whose network contains the address, if there is one."""
@@ -71,7 +74,10 @@ class Keepalived:
         return self._process.is_running()
 
     def is_bound_to(self, link: Link) -> bool:
-        """Compare the index. Before 2.3.3, keepalived opens no sockets on an interface that was recreated."""
+        """Return whether keepalived was configured for the link's present interface index.
+
+        Before 2.3.3, keepalived opens no sockets on an interface that was recreated.
+        """
         try:
             return (self._directory / _IFINDEX_FILE).read_text() == str(link.ifindex)
         except OSError:  # it is not running, or its interface is unknown
@@ -124,7 +130,10 @@ class Keepalived:
                 self._write(config.PRIORITY_FILE, f"{priority - config.BASE_PRIORITY}\n")
 
     async def remove(self) -> None:
-        """Stop keepalived and remove what it has left. An address that it never managed is not touched."""
+        """Stop keepalived, and remove the address, the relay rules and the files.
+
+        If keepalived was never started for this address, the address is left on the node.
+        """
         self._applied = None
         self._relayed = None
         if self._directory.exists():
