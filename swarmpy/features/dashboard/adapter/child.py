@@ -1,7 +1,8 @@
 """The web server's process: `python -m ... LISTENING_DESCRIPTOR API_SOCKET`.
 
-It keeps no session and decides no permission. Each line of input has the hashes of the valid credentials.
-It starts as root only to read its code, which may be in a directory that no other user can enter.
+The process keeps no session and decides no permission. Each line of its standard input lists the hashes of
+the valid credentials. It starts as root only to read its code, which may be in a directory that no other user
+can enter.
 """
 
 import asyncio
@@ -26,18 +27,32 @@ from swarmpy.web.feed import Feed
 from swarmpy.web.upstream import Json, RequestError, Upstream
 
 PAGES_PER_SOURCE, PAGES_IN_TOTAL = Rate(burst=1000, per_second=100), Rate(burst=1e9, per_second=1e9)
-"""Requests without a credential. A page takes about 50. A total would let some clients keep others out."""
+"""Rate limits for requests without a known credential.
+
+Loading a page takes about 50 requests. The total is unlimited in effect, because some clients could otherwise
+use it up and keep others out.
+"""
 UNKNOWN_PER_SOURCE, UNKNOWN_IN_TOTAL = Rate(burst=30, per_second=1), Rate(burst=100, per_second=10)
-"""Requests with a credential that is not among the hashes. Only these reach the daemon without a user."""
+"""Rate limits for API requests whose credential is not among the known hashes.
+
+These are the only requests that reach the daemon without belonging to a user.
+"""
 MAX_PAGES = 20
-"""Open pages for each session. Each holds one of the proxy's connections."""
+"""The most pages that one session may have open. Each page holds one of the proxy's connections."""
 MAX_INPUT_LINE = 1 << 24
 USER_ID = 65531
-"""Its user and group ID. With one in use, such as HAProxy's, it could signal or trace those processes."""
+"""The user and group ID of this process.
+
+It must be an unused ID: with that of another program, such as HAProxy, this process could signal or trace
+that program.
+"""
 
 
 class SessionAccess:
-    """Implements `Access` for visitors who sign in. The proxy checks the host, and sets their address."""
+    """Implements `Access` for visitors who sign in.
+
+    The proxy in front has checked the Host header, and has put the visitor's address in X-Forwarded-For.
+    """
 
     def __init__(self, connections: aiohttp.ClientSession) -> None:
         self.known = frozenset[str]()
@@ -47,20 +62,24 @@ class SessionAccess:
         self._unknown = RateLimiter(UNKNOWN_PER_SOURCE, UNKNOWN_IN_TOTAL)
 
     def check_request(self, request: web.Request) -> None:
-        """Refuse another site's page, and a source that sends too much without a known credential."""
+        """Refuse a request from another site's page, and rate-limit requests without a known credential."""
         guards.check_origin(request, f"https://{request.headers.get('Host', '')}")
         if not self._is_known(request):
             _limit(self._pages, request)
 
     async def upstream(self, request: web.Request) -> Upstream:
-        """Return the API as the request's session. A new one may have yet to reach this manager."""
+        """Return an API client that acts as the request's session.
+
+        An unknown session is checked with the daemon first, because a new session may not have reached this
+        manager yet.
+        """
         upstream = self._as_visitor(request)
         if not self._is_known(request):
             await upstream.get(SESSION_PATH)
         return upstream
 
     async def feed(self, upstream: Upstream) -> AsyncGenerator[str]:
-        """Yield a feed of the page's own, until its session ends."""
+        """Yield the messages of a separate feed for one open page, until the page's session ends."""
         page = Counter([upstream.headers["Authorization"]])
         if self._feeds[upstream.headers["Authorization"]] >= MAX_PAGES:
             return

@@ -1,6 +1,6 @@
 """The API as the dashboard's web server reaches it: each request is made as the user of its session.
 
-Nothing else accepts a session, so one can do only the operations that the web server offers.
+No other API accepts a session, so a session allows only the operations that the web server offers.
 """
 
 import asyncio
@@ -36,7 +36,10 @@ from swarmpy.state.cluster_state import ClusterState
 
 SESSION_BYTES = 32
 SIGN_INS_PER_USER, SIGN_INS_IN_TOTAL = Rate(burst=10, per_second=1 / 6), Rate(burst=10_000, per_second=1000)
-"""Each is a write to the Raft log. No number of users can use up the total."""
+"""Rate limits for sign-ins, because each sign-in writes to the Raft log.
+
+The total is set so high that users cannot exhaust it.
+"""
 _LIMITS = ListenerSettings()
 
 
@@ -50,7 +53,7 @@ class _Call:
 
 
 class SessionApi:
-    """One manager's server for the web server's connections, each of which has one request."""
+    """A manager's HTTP server for the dashboard's web server. Each connection carries one request."""
 
     def __init__(self, context: ApiContext, control: ControlPlane, backend: Backend) -> None:
         self._context = context
@@ -76,7 +79,10 @@ class SessionApi:
         return valid | {digest for digest in opened if self._valid(state, digest)}
 
     def enforce(self, state: ClusterState | None) -> None:
-        """End each request whose session no longer has the same access. None ends them all."""
+        """Abort each request whose session has ended, or whose user's access has changed.
+
+        If `state` is None, all requests are aborted.
+        """
         for call in self._calls:
             found = self._valid(state, call.digest) if state else None
             is_same = found is not None and access_of(found[0]) == access_of(call.user)
@@ -138,7 +144,10 @@ class SessionApi:
         return await self._submit(c.SignIn(session=session), {"session": secret})
 
     async def _renew(self, session: Session) -> web.Response:
-        """Record that the user has given a page input. Other requests prove nothing, since pages poll."""
+        """Record that the user has interacted with a page, which restarts the session's idle timeout.
+
+        Other requests are no sign of activity, because open pages poll by themselves.
+        """
         now = self._context.clock.now()
         if now < session.used_at + sessions.RENEWAL_INTERVAL:
             return render.json_response({})

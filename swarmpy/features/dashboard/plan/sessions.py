@@ -17,11 +17,15 @@ LIFETIME, IDLE_TIMEOUT = 12 * HOUR, HOUR
 RENEWAL_INTERVAL = 10 * MINUTE
 """How often the use of a session is recorded, since that is a write to the Raft log."""
 MAX_SESSIONS = 20
-"""For each user. A further sign-in ends the one that has been unused for longest."""
+"""The most sessions that one user may have. A further sign-in ends the least recently used session."""
 
 
 def is_current(now: int, session: Session) -> bool:
-    """Return whether the session has not expired. Neither does it outlive a clock that was far ahead."""
+    """Return whether the session has not expired.
+
+    Times far in the future count as expired too, so a session that was opened while the clock was far ahead
+    ends when the clock is corrected.
+    """
     return abs(now - session.began_at) < LIFETIME and abs(now - session.used_at) < IDLE_TIMEOUT
 
 
