@@ -14,7 +14,10 @@ from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, task_of
 from swarmpy.ports import EngineError
 
 TIMEOUT = 120.0
-"""Seconds for a removal, or for listing the build cache, for which older Engines measure all volumes."""
+"""The timeout in seconds for a removal, and for listing the build cache.
+
+The listing can be slow, because older Engines measure all volumes for it.
+"""
 
 
 class DockerStorage:
@@ -89,7 +92,10 @@ class DockerStorage:
 
 
 def _names(item: Mapping[str, Any]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return an image's tags and digest references. The containerd store lists some of those as tags."""
+    """Return an image's tags and its digest references.
+
+    They are told apart by the "@", because the containerd store lists some digest references as tags.
+    """
     listed = (*(item.get("RepoTags") or ()), *(item.get("RepoDigests") or ()))
     names = dict.fromkeys(name for name in listed if not name.startswith("<none>"))
     tags = tuple(canonical_name(name) for name in names if "@" not in name)
@@ -116,7 +122,7 @@ def _is_finished_task(container: Mapping[str, Any], cluster_id: str) -> bool:
 
     The name is checked too, because a container inherits the labels of an image committed from a task.
 
-    One with an anonymous volume is left to the task history, which removes both together.
+    A container with an anonymous volume is left to the task history, which removes both together.
     """
     volumes = (mount.get("Name") or "" for mount in container.get("Mounts") or ())
     labels = container.get("Labels") or {}
