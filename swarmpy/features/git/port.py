@@ -34,7 +34,10 @@ from swarmpy.state.cluster_state import ClusterState
 
 Output = Callable[[str], Awaitable[None]]
 RecordBuild = Callable[[float, Sequence[str], Sequence[str] | None], Awaitable[None]]
-"""Takes a build's seconds, tags and classic steps, so that the node may remove what it has left."""
+"""Records a finished build, so that the node can later remove what the build has left in the Engine.
+
+It takes the build's duration in seconds, its tags, and the classic builder's steps (None for BuildKit).
+"""
 PRIVATE_IMAGE = "a private image needs 'swarmpy stack follow --registry-auth', and previews cannot use one"
 
 
@@ -49,7 +52,8 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     has_compose_reading: bool = False
     keeps: Keeps = "nothing"
     inherited_reading: frozenset[str] = frozenset()
-    """For a preview, its names for the services that have Docker's reading in production."""
+    """For a preview, the names of its services that production reads by the rules of Docker, not of Compose.
+    """
     reads_override: bool = False
     """Whether `stack deploy` has chosen the override file for the stack."""
     provided: dict[str, str] = {}
@@ -57,7 +61,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     withheld: frozenset[tuple[str, str]] = frozenset()
     """For a preview, the path and name of production's credentials, as in `FollowSettings.entries`."""
     erased: dict[str, str] = {}
-    """While new variables are tried, the stored ones that they leave out."""
+    """While new variables are being tried, the stored variables that the new ones would remove."""
     run: str = ""
     """The key of a service that is loaded despite its profile. Only the images that it needs are built."""
     no_deps: bool = False
@@ -77,7 +81,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     stack_settings: StackSettings | None = None
     """For a preview, what it takes from the settings of its parent."""
     label_inputs: conversion.Inputs | None = None
-    """For a preview, what decides about its labels for other proxies."""
+    """For a preview, the inputs for converting the labels of other proxies, such as Traefik, to routes."""
 
     @classmethod
     def of(cls, state: ClusterState, follow: Follow, settings: FollowSettings, commit: str) -> LoadOptions:
@@ -134,7 +138,7 @@ class Project(msgspec.Struct, frozen=True, kw_only=True):
     sections: list[Section] = []
     warnings: tuple[str, ...] = ()
     names: tuple[str, ...] = ()
-    """The names of its objects and env files, which a log does not mask."""
+    """The names of the project's objects and env files. They are not masked in the build's log."""
     error: str = ""
     """A line for each reason why it cannot be deployed."""
     lacks_compose_file: bool = False
@@ -142,7 +146,7 @@ class Project(msgspec.Struct, frozen=True, kw_only=True):
     lfs_files: dict[str, LfsObject] = {}
     """By path, the files that it uses and that are still pointers."""
     has_stand_ins: bool = False
-    """Whether `request` has stand-ins for required variables, which `error` names."""
+    """Whether `request` has placeholder values for required variables that are unset. `error` names those."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,7 +198,10 @@ class Builder(Protocol):
         """Pull an image, even if the Engine has it."""
 
     async def buildkit_problem(self) -> str:
-        """Return why BuildKit cannot be used and what to do, to follow the node's name, or ""."""
+        """Return why BuildKit cannot be used and what to do, or "".
+
+        The text is worded to follow the node's name in a message.
+        """
 
     async def build(
         self,
@@ -222,7 +229,7 @@ async def _no_wording(_values: frozenset[str]) -> frozenset[str]:
 
 @dataclass(frozen=True, slots=True)
 class GitPorts:
-    """A node's access to all three."""
+    """A node's ports for repositories, registries and the builder."""
 
     repositories: Repositories
     registries: Registries

@@ -61,7 +61,7 @@ class CommitPlanner:
         self._project = Project()
         self._private: PrivatePorts = ()
         self.warnings: list[str] = []
-        """About the commit as a whole."""
+        """The warnings about the commit as a whole, as opposed to those about one step."""
         self.has_closed_ports = False
         self.labels = choice.Decision(build.stack, Outcome())
         self.stack_settings: StackSettings | None = None
@@ -104,7 +104,10 @@ class CommitPlanner:
         return msgspec.structs.replace(request, networks=tuple(networks))
 
     def close_ports(self, request: Request) -> list[str]:
-        """Remove the ports that are meant for development, and return the notes. A preview has none."""
+        """Remove the ports that are meant for development, and return the notes.
+
+        This is not called for a preview, which publishes no ports.
+        """
         self._private = published_ports.private_ports(self._owner, request.services)
         notes = published_ports.leave_out(self._owner, request.services, self._build.commit)
         self.has_closed_ports = bool(notes)

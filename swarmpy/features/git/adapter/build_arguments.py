@@ -14,7 +14,10 @@ _URL_WITH_PASSWORD = re.compile(r"://[^/:@]*:[^/@]+@")
 
 
 def warnings(section: Section, options: LoadOptions) -> Iterator[str]:
-    """Yield a warning for each credential in an argument that the Dockerfile uses. None has a value."""
+    """Yield a warning for each stored credential that is in a build argument which the Dockerfile uses.
+
+    The warnings name the credential, and never contain its value.
+    """
     used = set(re.findall(r"\w+", section.dockerfile))
     for name, value in _credentials(options):
         if arguments := [key for key, text in section.arguments.items() if key in used and value in text]:

@@ -33,7 +33,8 @@ class StoredEnvFiles:
         self._used: set[str] = set()
         self._supplied: set[str] = set()
         self.missing: dict[str, str] = {}
-        """By path, where the project requires a file that is neither committed nor stored."""
+        """The required files that are neither committed nor stored: by path, the FILE:LINE that names each.
+        """
 
     def stored(self, path: str) -> Mapping[str, str] | None:
         """Return the variables that are stored under a file's path."""
@@ -59,7 +60,11 @@ class StoredEnvFiles:
         return str(file.service.get(NAME_KEY) or f"{self._options.stack}_{file.service_key}")
 
     def _as_dotenv(self, file: EnvFile, committed: Mapping[str, str] | None) -> dict[str, str]:
-        """Return the stored variables, except where one that is not confirmed would change what runs."""
+        """Return the stored variables as a service gets them through `env_file: .env`.
+
+        A stored value that an admin has not confirmed is held back if it would change what the stack runs
+        with. The service then gets the committed value, its running value, or no value.
+        """
         values = dict(self._options.variables)
         running = self._running.get(self._service_name(file))
         settled = {*self._options.env.confirmed, *file.service.get("environment", ())}
@@ -79,7 +84,7 @@ class StoredEnvFiles:
 
     def _may_depend_on_other_value(self, name: str, value: str) -> bool:
         if not self._running:
-            return not self._options.is_preview  # the volumes outlast `stack rm`, but not a preview
+            return not self._options.is_preview  # volumes outlast `stack rm`, but those of a preview do not
         return not all(_stands_for(one.get(name, value), value) for one in self._running.values())
 
     def command(self, verb: str, *flags: str) -> str:
@@ -88,7 +93,10 @@ class StoredEnvFiles:
         return variables.command_line(verb, stack, *flags, previews=self._options.is_preview)
 
     def report_missing(self, problems: Problems) -> None:
-        """Add each missing file, with a command that stores it even while others are missing."""
+        """Add an error for each missing env file, with the command that stores the file.
+
+        The command has --no-deploy, so that it succeeds even while other files are still missing.
+        """
         for path, where in self.missing.items():
             target = () if path == self._dotenv else ("--path", path)
             command = self.command("set", *target, "--env-file", "FILE", "--no-deploy")
@@ -96,7 +104,10 @@ class StoredEnvFiles:
             problems.add(compose.ComposeError(where, text))
 
     def report_withheld(self, project: compose.Project) -> None:
-        """Add an error for production's credentials that a preview would replace by nothing or a default."""
+        """Add an error for each credential that the project uses, that production stores, and previews lack.
+
+        The preview would otherwise run with an empty or default value in its place.
+        """
         options = self._options
         used = {("", name) for name in names_referred_to(project) - project.problems.required.keys()}
         for path in (_relative(file.path) for file in project.env_files):
@@ -113,7 +124,10 @@ class StoredEnvFiles:
             project.problems.add(compose.ComposeError("", f"{text} their own with `{command} {values}`"))
 
     def report_unset_passwords(self, project: compose.Project, lost: Collection[str]) -> None:
-        """Add one error for the passwords that a new service would lack. The `lost` ones have their own."""
+        """Add one error that names the passwords which a new service would start without.
+
+        The variables in `lost` are left out, because they are reported in an error of their own.
+        """
         options = self._options
         settled = {*lost, *options.env.removed, *(name for path, name in options.withheld if not path)}
         found = unset_passwords(project, options.stack, options.deployed)
@@ -155,7 +169,7 @@ class StoredEnvFiles:
             item["environment"] = Variable(path, os.fsdecode(content))
 
     def dropped(self, project: compose.Project) -> set[str]:
-        """Return the names that running services got through `.env`, and that are about to be erased."""
+        """Return the variables that running services got through `.env`, and that they are about to lose."""
         names = set()
         for file in project.env_files:
             if _relative(file.path) != self._dotenv:
@@ -218,7 +232,7 @@ class StoredEnvFiles:
 
 
 def _relative(path: str) -> str:
-    """Return a path from the repository's root. One that leads outside stays absolute."""
+    """Return the path relative to the repository's root. A path outside the repository stays absolute."""
     return display_name(os.path.normpath(path))
 
 

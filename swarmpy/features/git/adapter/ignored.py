@@ -1,16 +1,17 @@
-"""Asks git in which folders of a checkout it would ignore every new file. It runs in the sandbox."""
+"""Finds the folders of a checkout in which git would ignore every new file. It runs in the sandbox."""
 
 from collections.abc import Callable
 from pathlib import Path
 
 _NEW_FILE = "9f3c1e7a"
-"""A name for which no pattern is written."""
+"""An arbitrary file name that no `.gitignore` pattern is likely to mention."""
 
 
 def folders(tree: Path, git: Callable[..., str]) -> set[str]:
-    """Return their paths from `tree`. `git` is `remote.git`.
+    """Return the folders in which git would ignore every new file, as paths relative to `tree`.
 
-    The new files also get the extensions of the committed ones: `*` with `!*.py` is meant for code.
+    `git` is `remote.git`. Each folder is probed with a new file name, both without an extension and with each
+    extension of its committed files. So a code folder whose rules are `*` and `!*.py` does not count.
     """
     probes = {
         f"./{folder.relative_to(tree)}/{_NEW_FILE}{suffix}": folder.relative_to(tree)

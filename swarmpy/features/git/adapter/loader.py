@@ -63,7 +63,10 @@ _ONLY_COMMITTED = (
 
 
 def load(options: LoadOptions, ignored_folders: Container[str] = ()) -> tuple[Project, Contexts]:
-    """Load the project in `DIRECTORY`. This goes on after an error where it can, to report them all."""
+    """Load the project in `DIRECTORY`.
+
+    Where possible, loading continues after an error, so that all errors are reported together.
+    """
     os.chdir(DIRECTORY)
     options = _with_preview_hosts(options)
     env_files = StoredEnvFiles(options)
@@ -130,11 +133,16 @@ def _builds(project: compose.Project, options: LoadOptions) -> list[sections.Bui
     }
     labels = (spec["Labels"] for spec in options.deployed.values())
     deployed = {one.get(IMAGE_LABEL) for one in labels if TEMPORARY_LABEL not in one}
-    return [build for build in builds if build.image in images - deployed]  # the run takes deployed versions
+    # a run reuses the images that are deployed
+    return [build for build in builds if build.image in images - deployed]
 
 
 def _with_preview_hosts(options: LoadOptions) -> LoadOptions:
-    """Add the variables of a preview's hosts. That takes a first load, whose errors the next repeats."""
+    """Add the variables that hold a preview's host names.
+
+    Finding the hosts takes a trial load of the project. Its errors are ignored, because the real load reports
+    them again.
+    """
     own = options.provided.get(preview_hosts.VARIABLE)
     if own is None:
         return options
@@ -250,9 +258,10 @@ def _limited(messages: list[str]) -> tuple[str, ...]:
 
 
 def _prepare_preview(project: compose.Project, options: LoadOptions, problems: Problems) -> None:
-    """Refuse the names that could be production's.
+    """Refuse the definitions by which a preview could share production's objects.
 
-    A built image first gets its name in production. `_use_own_image_names` then redirects whatever names it.
+    Each built service is given the image name that it has in production. `_use_own_image_names` then
+    redirects every reference to that name to the preview's own image.
     """
 
     def refuse(definition: Definition, key: str) -> None:
@@ -279,7 +288,10 @@ def _prepare_preview(project: compose.Project, options: LoadOptions, problems: P
 def _check_variables(
     project: compose.Project, stack: compose.Stack, options: LoadOptions, env_files: StoredEnvFiles
 ) -> None:
-    """Refuse to take a value away or to leave a password unset, unless an admin has removed it by name."""
+    """Refuse a deployment in which a variable loses its value, or a password is unset.
+
+    Variables that an admin has removed by name are exempt.
+    """
     found = lost_variables(project, stack, options.stack, options.deployed, options.recorded, builds=True)
     lost = {item.name: item.where for item in found if item.name not in options.env.removed}
     names = sorted(lost.keys() | env_files.dropped(project))

@@ -1,7 +1,7 @@
 """Runs git against a repository's server, inside the jail.
 
-As a program, it answers a repository with its `Listing`. It leaves out the Compose loader, whose import
-would be most of a poll's cost.
+Run as a program, this module receives a repository and replies with its `Listing`. It does not import the
+Compose loader, because that import would be most of a poll's cost.
 """
 
 import os
@@ -43,7 +43,10 @@ _SETTINGS = (
 )
 _HEAD = re.compile(r"(?m)^([0-9a-f]{40}|[0-9a-f]{64})\trefs/heads/(.+)$")
 _TAG = re.compile(r"(?m)^([0-9a-f]{40}|[0-9a-f]{64})\trefs/tags/([^^\n]+)(?:\^\{})?$")
-"""An annotated tag has two lines: first its own object, and then its commit."""
+"""Matches a tag in `git ls-remote`.
+
+An annotated tag has two lines: first the tag object's ID, and then its commit's.
+"""
 _DEFAULT = re.compile(r"(?m)^ref: refs/heads/(.+)\tHEAD$")
 _NOISE = re.compile(r"^$|^Please make sure|^and the repository|^fatal: Could not read from remote")
 _REFUSED_LOGIN = re.compile(r"Authentication failed|returned error: 40[13]")
@@ -110,7 +113,10 @@ def write_credentials(repository: GitRepository) -> None:
 def list_branches(
     repository: GitRepository, *, with_default: bool = False, with_tags: bool = False
 ) -> Listing:
-    """Ask for the branches. For the default one, the server sends all refs, also those of pull requests."""
+    """Ask the server for its branches, and optionally for its tags or its default branch.
+
+    `with_default` is costly: the server then sends all refs, including those of pull requests.
+    """
     try:
         if with_default:
             text = git("ls-remote", "--symref", "--", repository.url, "HEAD", "refs/heads/*")

@@ -41,7 +41,11 @@ _DEPTHS = (10, 100, 1000)
 
 
 def _fetch(repository: GitRepository, commit: str, branch: str) -> None:
-    """Fetch a commit. A server without protocol 2, such as plain sshd, offers only what its refs name."""
+    """Fetch a commit, by its ID if the server allows that.
+
+    A server without git's protocol 2, such as plain sshd, offers only the objects that its refs name. The
+    commit is then fetched through its annotated tag, or through its branch's history.
+    """
     fetch = ("fetch", "--quiet", "--no-tags", "--no-recurse-submodules")
     try:
         git(*fetch, "--depth=1", repository.url, commit)

@@ -41,7 +41,7 @@ def describe(project: compose.Project, ignored_folders: Container[str] = ()) -> 
 
 
 def env_warnings(project: compose.Project, options: LoadOptions) -> Iterator[str]:
-    """Name each env file that is mounted as it is committed, although values are stored for it."""
+    """Yield a warning for each env file that has stored values, but is bind-mounted without them."""
     stored = set(options.env.files)
     if options.variables:
         stored.add(variables.dotenv_path(options.files))

@@ -16,7 +16,11 @@ _VOLUME = re.compile(rb'^[ \t]*VOLUME[ \t\["]+(/[\w./-]{1,200})(?:["\s]|$)', re.
 
 
 def advice(options: LoadOptions) -> str:
-    """Name the Compose files elsewhere in the commit, and write one for its Dockerfile."""
+    """Return the error for a commit without a Compose file at its root.
+
+    It lists the Compose files elsewhere in the commit. If there is a Dockerfile, it also suggests a Compose
+    file for that.
+    """
     text = "the commit has no compose.yaml or docker-compose.yml at its root"
     others = _other_files()
     choice = "name another file with --compose-file"
@@ -32,7 +36,10 @@ def advice(options: LoadOptions) -> str:
 
 
 def unread_files(options: LoadOptions) -> tuple[str, ...]:
-    """Return a warning for a default file that does not load. It may be only the base of other files."""
+    """Return a warning that lists the other Compose files, for when the default file fails to load.
+
+    The default file may be only a base that those files complete.
+    """
     if options.files or not (others := _other_files()):
         return ()
     return (f"these files are not read by default: {others}. To use several, give --compose-file for each",)

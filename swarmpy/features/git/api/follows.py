@@ -45,11 +45,17 @@ _NOT_DEPLOYED = {
     "preview_grants",
     "preview_variables",
 }
-"""The settings that have no effect on what a commit of the followed branch becomes."""
+"""The settings whose change needs no deployment.
+
+They do not affect how a commit of the followed branch is deployed.
+"""
 
 
 class _Changes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What is left out stays as it is. `settings` and `limits` have fields of their stored types."""
+    """The body of a `stack follow` request. An omitted field keeps its stored value.
+
+    `settings` holds fields of `FollowSettings`, and `limits` holds fields of `BuildLimits`.
+    """
 
     url: str = ""
     token: str | None = None
@@ -63,7 +69,11 @@ class _Changes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     label_routes: bool | None = None
     take_over: bool = False
     plan: bool = False
-    """It is no query parameter, because an older daemon would ignore that and deploy."""
+    """Whether to plan only.
+
+    This is not a query parameter, because an older daemon would ignore an unknown parameter and deploy. It
+    refuses an unknown field in the body.
+    """
 
     @property
     def _setting_names(self) -> set[str]:
@@ -80,7 +90,10 @@ class _Changes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return self == _Changes() or bool(self.url or self.limits or self._setting_names - _NOT_DEPLOYED)
 
     def keeps_source(self, old: Follow) -> bool:
-        """Return whether the request gives variables, logins, routes or limits, for the same source."""
+        """Return whether the request sets variables, logins, routes or limits, and keeps the same source.
+
+        The source is the repository's URL, the branch and the Compose files.
+        """
         if old.repository is None or old.settings is None:
             return False
         source = {"branch": old.settings.branch, "files": list(old.settings.files)}
@@ -126,8 +139,8 @@ class FollowsApi:
     async def follow(self, request: web.Request) -> web.Response:
         """Follow a repository or change the settings, which may deploy the newest commit.
 
-        If the repository cannot be read, only the deploy key is kept, and the status is 424. Apart from that
-        key, a plan stores nothing.
+        If the repository cannot be read, only the deploy key is kept, and the status is 424. A request with
+        `plan` stores nothing except that key.
         """
         name = request.match_info["name"]
         changes = body.convert(_Changes, await body.read_object(request))
@@ -181,7 +194,10 @@ class FollowsApi:
     async def _list_refs(
         self, old: Follow, repository: GitRepository, settings: FollowSettings
     ) -> tuple[FollowSettings, Listing]:
-        """Return the settings with the branch or tags that they mean, and the refs. A name keeps its kind."""
+        """Return the settings with `branch` and `follows_tags` resolved, and the repository's refs.
+
+        Whether a name means a branch or tags is decided when the name is first given, and is kept afterwards.
+        """
         is_new = old.settings is None or old.settings.branch != settings.branch
         with_tags = bool(settings.branch) and (is_new or settings.follows_tags)
         listing = await self._ports().repositories.list_branches(
@@ -192,7 +208,10 @@ class FollowsApi:
         return replace(settings, branch=settings.branch or listing.default_branch or "main"), listing
 
     async def _retry(self, follow: Follow, changes: _Changes) -> None:
-        """Deploy the newest commit again. That is all that a preview takes, or a deployer may ask for."""
+        """Deploy the newest commit again.
+
+        This is the only request that is allowed for a preview, and the only one that a deployer may make.
+        """
         if follow.parent and changes != _Changes():
             raise HttpError(400, f"stack {follow.id} is a preview: change the settings of {follow.parent}")
         if changes != _Changes() or not follow.branch:
@@ -212,7 +231,10 @@ class FollowsApi:
         commit: str,
         given: StackSettings,
     ) -> None:
-        """Raise ClusterError if new variables or routes are refused. A first attempt has nothing to lose."""
+        """Try new variables or routes against the repository, and raise ClusterError if they are refused.
+
+        A stack that has no settings yet is not checked, because it has no working settings to lose.
+        """
         if old.settings is None:
             return
         has_variables = (new.variables, new.env) != (old.settings.variables, old.settings.env)
@@ -274,7 +296,10 @@ class FollowsApi:
         return new
 
     async def unfollow(self, request: web.Request) -> web.Response:
-        """Stop following. The previews stop. They and the settings stay until a call with `forget`."""
+        """Stop following the repository, and stop the stack's previews.
+
+        The previews and the stack's settings are kept until a call with `forget`.
+        """
         name = request.match_info["name"]
         state = await self._context.control().read_state()
         previews = [
@@ -332,7 +357,7 @@ class FollowsApi:
 def _commands(
     state: ClusterState, command: FollowStack, changes: _Changes, given: StackSettings
 ) -> list[AnyCommand]:
-    """Return all that stores an accepted request, in order."""
+    """Return the commands that store an accepted request, in the order in which to submit them."""
     chosen = choice.of_flag(state, changes.label_routes)
     commands: list[AnyCommand] = [*choice.commands(state, command.stack, chosen)]
     if changes.take_over:
@@ -365,7 +390,10 @@ def _with_variables(
 
 
 def _with_routes(state: ClusterState, stack: str, changes: _Changes) -> StackSettings:
-    """Return the stack's settings after the request. Only a commit can remove a route of its file."""
+    """Return the stack's settings with the request's routes added and removed.
+
+    Only stored routes can be removed here. A route from the Compose file is removed by a commit.
+    """
     old = stored.of(state, stack)
     for address in map(address_to_remove, changes.remove_routes):
         if address not in old.routes and address not in old.protections:
@@ -377,7 +405,10 @@ def _with_routes(state: ClusterState, stack: str, changes: _Changes) -> StackSet
 def _preview_warnings(
     state: ClusterState, stack: str, changes: _Changes, settings: FollowSettings, heads: dict[str, str]
 ) -> Iterator[str]:
-    """Yield what new settings do to the previews, which follow only after the reply."""
+    """Yield warnings about what the new settings will do to the previews.
+
+    The previews are updated only after the reply has been sent, so the warnings are predictions.
+    """
     if not any(key.startswith("preview") for key in changes.settings):
         return
     if not settings.previews and any(key.startswith("preview_") for key in changes.settings):
@@ -392,7 +423,10 @@ def _preview_warnings(
 
 
 def _held_reply(state: ClusterState, follow: Follow) -> render.Json:
-    """Say what becomes of new settings while a rollback holds."""
+    """Return the reply's fields for a change of settings while a rollback is in effect.
+
+    The commit that runs is deployed again with the new settings. If no commit runs, they are only stored.
+    """
     commit = status.running_commit(state, follow)
     deploys = bool(commit)
     effect = f"commit {commit[:7]} keeps running" if deploys else "the change is only stored"

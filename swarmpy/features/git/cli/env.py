@@ -137,7 +137,7 @@ def _report_other_values(client: Client, parsed: ParsedArgs, names: set[str]) ->
     listed = outlast_outage(lambda: client.call("GET", _path(parsed), query=query), warn)
     path = posixpath.normpath(parsed.get_str("path"))
     place = path if path in listed["files"] else ""
-    if not place:  # the reply to the change has named those of stored files
+    if not place:  # the API's reply has already warned about variables in stored files
         names = names - {item["name"] for item in listed["variables"] if item["path"]}
     for item in listed["variables"]:
         if item["name"] in names and item["path"] == place and item["differs_in"]:

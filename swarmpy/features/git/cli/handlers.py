@@ -24,11 +24,15 @@ lazy from swarmpy.model import grants
 
 Json = dict[str, Any]
 REQUEST_TIMEOUT = 900.0
-"""A change of variables lasts until a commit has been fetched and loaded with them."""
+"""The timeout in seconds.
+
+It is long because the reply to a change of variables comes only after a commit has been fetched and loaded
+with them.
+"""
 POLL_INTERVAL = 0.5
 LOG_END_POLLS = 6
 QUIET_WAIT = 10.0
-"""Seconds that the poll of a repository may take without a message."""
+"""Seconds to wait for the leader's poll of the repository before printing what the command waits for."""
 _DOCKER_HUB = ("docker.io", "index.docker.io", "registry-1.docker.io")
 _SETTINGS = ("branch", "images", "interval", "previews", "preview-domain", "preview-limit")
 _LIMITS = {
@@ -219,7 +223,11 @@ class _RepositoryError(CommandError):
 
 
 def _newest_build(client: Client, name: str, first: int) -> Json | None:
-    """Return the newest build from the number `first` on. A failed poll matters only if none advances."""
+    """Return the newest build whose number is at least `first`, or None.
+
+    A failed poll of the repository counts as an error only while there is no such build, or that build is
+    waiting.
+    """
 
     def read() -> Json | None:
         stack = client.get(f"/swarmpy/v1/stacks/{name}/builds")
@@ -258,7 +266,10 @@ def _finish(client: Client, name: str, build: Json) -> None:
 
 
 def _print_log_end(client: Client, name: str, shown: Json) -> None:
-    """Print what the leader adds to a build's log just after its release. A canary's may not end yet."""
+    """Print the lines that the leader adds to a build's log just after its release has ended.
+
+    This gives up after a few polls, because a release with a canary may still be running.
+    """
     path = f"/swarmpy/v1/stacks/{name}/builds/{shown['number']}"
     for _ in range(LOG_END_POLLS):
         build = outlast_outage(lambda: client.get(path), warn)
@@ -269,7 +280,11 @@ def _print_log_end(client: Client, name: str, shown: Json) -> None:
 
 
 def _unseen(shown: str, log: str) -> str:
-    """Return what follows the text that was shown. A long log loses its beginning."""
+    """Return the part of `log` that follows the text already `shown`.
+
+    A long log is cut at its beginning, so the end of `shown` is searched for if `log` no longer starts with
+    it.
+    """
     if log.startswith(shown):
         return log.removeprefix(shown)
     return log.rpartition(shown[-500:])[2]

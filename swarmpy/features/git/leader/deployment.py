@@ -59,12 +59,12 @@ LOG_INTERVAL = 3.0
 WAIT_INTERVAL = 1.0
 """Seconds between checks of the release before this one."""
 MAX_RECORDED = 1000
-"""The number of variables that a release records."""
+"""The most variable names that a release records. If there are more, it records none."""
 
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """The leader, and its ports. `store` is None if it keeps no images."""
+    """What deployments need from the leader's node. `store` is None if that node keeps no images."""
 
     leader: LeaderContext
     node_id: str
@@ -75,7 +75,7 @@ class Site:
 
 
 class Deployment:
-    """One try of a build."""
+    """One attempt to carry out a build."""
 
     def __init__(self, site: Site, build: Build) -> None:
         self._site = site
@@ -233,7 +233,7 @@ class Deployment:
                 await self._leader.submit_for(_caller(user), RecordImage(image=image, name=name))
 
     def _is_stale_preview(self) -> bool:
-        """Return whether a branch had gone without a commit for too long before it was first seen."""
+        """Return whether this is a preview's first build, of a commit older than `previews.LIFETIME`."""
         age = self._leader.clock.now() - self._project.committed_at * SECOND
         is_new = bool(self._follow.parent) and self._build.number == 1
         return is_new and self._project.committed_at > 0 and age > previews.LIFETIME
@@ -284,7 +284,7 @@ class Deployment:
         kept = kept_images.reasons(self._owner, pulled, request, watched=self._settings.images)
         pinning = Pinning(self._leader.state, self._build, registries, self._logins, self._log.say, kept)
         self._digests = await pinning.pin_all(pulled)
-        if not self._settings.images:  # if it is turned on, it also watches the tags of kept images
+        if not self._settings.images:  # record the kept digests too, so that a later --images watches them
             for image in (image_of(spec) for spec in pulled if spec["Name"] in kept):
                 self._digests.setdefault(canonical_name(image), image.partition("@")[2])
 
@@ -346,7 +346,10 @@ class Deployment:
         await self._report("deployed", release=release)
 
     def _check_variables(self) -> None:
-        """Raise Unavailable if other variables are stored than were loaded, as after a rollback."""
+        """Raise Unavailable if the stored variables have changed since this build loaded them.
+
+        A rollback, for example, can change them.
+        """
         follow = self._leader.state.follows.get(self._follow.id)
         present = follow.settings if follow else None
         if present and (present.variables, present.env) != (self._settings.variables, self._settings.env):

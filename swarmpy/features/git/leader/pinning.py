@@ -19,7 +19,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 @dataclass(frozen=True, slots=True)
 class Pinning:
-    """The lookups of one try of a build. `say` adds a line to its log."""
+    """Looks up the digests for one attempt at a build. `say` adds a line to the build's log."""
 
     state: ClusterState
     build: Build
@@ -55,7 +55,7 @@ class Pinning:
         return digests
 
     async def _keep(self, spec: Json, old: Json | None) -> None:
-        """Keep a spec's digest whatever its registry answers, and say if the tag has moved."""
+        """Pin a spec to the digest that its service last ran. Log a note if the tag has moved since."""
         name = canonical_name(image_of(spec))
         auth = deployment.auth_for(self.state, self.logins, spec, self.build.stack)
         if old is None:
@@ -75,7 +75,7 @@ class Pinning:
         if runs and runs == _digest_of(spec):
             deployment.keep_deployed(spec, old)
             return
-        # A registry counts a GET of a manifest as a pull, and a HEAD not.
+        # A registry counts a GET of a manifest as a pull, but not a HEAD. So the HEAD comes first.
         if runs and "@" not in wanted and (await self.registries.look_up(name, auth)).digest == runs:
             deployment.keep_deployed(spec, old)
             return
@@ -109,7 +109,10 @@ def _digest_of(spec: Json) -> str:
 
 
 def _keep_running_image(spec: Json, old: Json | None) -> bool:
-    """Pin a tag to the digest that runs, since only variables are to change. Return whether there is one."""
+    """Pin a spec's tag to the digest that its service runs, and return whether there is such a digest.
+
+    This is for a build that changes only variables, and so must not change the image.
+    """
     if "@" in image_of(spec):
         return False
     deployment.keep_deployed(spec, old)
@@ -117,7 +120,10 @@ def _keep_running_image(spec: Json, old: Json | None) -> bool:
 
 
 def _runs_unpinned(old: Json | None, name: str) -> bool:
-    """Return whether the service has been getting this image without the leader's reaching its registry."""
+    """Return whether the deployed service runs an image of this repository without a digest.
+
+    That means that the leader could not look the image up in its registry before either.
+    """
     if old is None or "@" in image_of(old):
         return False
     return repository_of(image_of(old)) == repository_of(name)

@@ -31,7 +31,10 @@ from swarmpy.state.cluster_state import ClusterState
 
 KEPT_BUILDS = 10
 RUN_RETENTION = 60 * 10**9
-"""How long (ns) the build for a run stays at least, so that its client can read the outcome."""
+"""The minimum time (ns) to keep a finished build for `swarmpy run`.
+
+Its client must still be able to read the outcome.
+"""
 MAX_SKIPPED = 10
 MAX_REASON_LENGTH = 32_000
 """Enough for a list of all that a commit lacks."""
@@ -60,7 +63,7 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
     ledger = Ledger(now, state)
     if command.settings is None:
         repository = command.repository
-        if old.settings and old.repository:  # it goes on following the repository that works
+        if old.settings and old.repository:  # the stack keeps following its old repository
             keys = {"private_key": repository.private_key, "public_key": repository.public_key}
             repository = replace(old.repository, **keys)
         return [Put(replace(old, repository=repository), "deploy key")], c.Result(id=old.id)
@@ -121,7 +124,7 @@ def _deploy_variables(ledger: Ledger, follow: Follow) -> None:
         return
     head = last.head or last.commit
     if commit := status.running_commit(state, follow):
-        if last.state == "building" and not last.head:  # it starts over afterwards
+        if last.state == "building" and not last.head:  # the interrupted build is repeated after this one
             ledger.apply([Put(replace(follow, redeploy=True), "build postponed")])
         digests = status.tried_digests(state, last) if commit == head else {}
         _start(ledger, replace(_next_build(state, follow.id, commit), head=head, digests=digests))
@@ -142,12 +145,13 @@ def _unfollow(now: int, state: ClusterState, command: c.UnfollowStack) -> Admitt
     if follow.parent:
         _expire(ledger, follow)
         return ledger.changes, c.Result(id=follow.id)
-    for preview in status.previews_of(state, follow.id):  # they stop, because their parent has no branch
+    for preview in status.previews_of(state, follow.id):  # previews stop when their parent has no branch
         _supersede(ledger, preview.id)
         ledger.apply([Put(replace(preview, redeploy=True), "preview stopped")])
     last = history.latest(state, follow.id)
     if last is not None and last.state == "running" and last.user_id == follow.user_id:
-        # It could not be completed or rolled back on behalf of a user that is gone.
+        # The stack's git user is deleted below, and a release cannot be completed or rolled back on behalf of
+        # a deleted user.
         ledger.put(replace(last, user_id=""))
     kept = None
     if follow.settings:
@@ -347,7 +351,8 @@ def _expire(ledger: Ledger, preview: Follow) -> None:
 def _digests(build: Build, found: dict[str, str]) -> dict[str, str]:
     """Return the image digests to record for a build, given those `found` in the registries.
 
-    A change of variables neither ends a rollback's hold on the images, nor retries a failed one.
+    A build that only changes variables records no newer digests than it started with. So it neither resumes
+    the image updates that a rollback has suspended, nor retries an image update that has failed.
     """
     if not found or (build.head and not build.digests):
         return build.digests
@@ -361,7 +366,8 @@ def _update_build(
 ) -> Admitted:
     """Record a build's progress or result.
 
-    The build leaves the state "building" in the entry that starts its release, so there is only one.
+    The build leaves the state "building" in the same Raft log entry that starts its release, so a build
+    cannot start two releases.
     """
     build = state.builds.get(command.id)
     if build is None or build.state != "building":

@@ -48,7 +48,10 @@ class Section(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A section that the deployer `user` may build. `index` is its place among the commit's."""
+    """A `build` section that the deployer `user` may build.
+
+    `index` is its position among the commit's sections.
+    """
 
     index: int
     section: Section
@@ -73,7 +76,10 @@ def _base_needs(owner: Owner, section: Section, base: str) -> list[fields.Need]:
 
 
 def find_obstacles(state: ClusterState, user: User, sections: list[Section], obstacles: Obstacles) -> None:
-    """Note every Dockerfile and base image that `order` would refuse, which stops at the first."""
+    """Add to `obstacles` every Dockerfile and base image that `order` would refuse.
+
+    `order` itself stops at the first error, so this lets the user see all of them at once.
+    """
     if not sections:
         return
     stack = user.stacks[0]
@@ -100,7 +106,8 @@ def order(state: ClusterState, user: User, sections: list[Section], node: Node) 
         graph[index] = []
         for name in section.names:
             check_image(name)
-        commands.pushing_stack(state, user, section.names[0])  # its other names may stay within the commit
+        # Only the first name must be pushable. The other names may be used only within this commit.
+        commands.pushing_stack(state, user, section.names[0])
         for base in jobs[index].dockerfile.bases:
             check_image(base)
             if own.get(canonical_name(base), index) != index:
@@ -135,7 +142,7 @@ def base_images(
 
 
 def plain_recipe(job: Job, bases: tuple[Base, ...], limits: BuildLimits) -> Recipe:
-    """Return the recipe from which those for the two builders are made."""
+    """Return the builder-independent recipe, which `for_classic` and `for_buildkit` then adapt."""
     section = job.section
     native = dockerfile.platform_arguments(job.architecture)
     return Recipe(
@@ -159,10 +166,11 @@ def for_classic(job: Job, plain: Recipe) -> Recipe:
 
 
 def for_buildkit(job: Job, plain: Recipe) -> Recipe:
-    """Return the recipe for BuildKit, whose cache keys include neither labels nor secrets.
+    """Return the recipe for BuildKit, with a build cache that is private to the stack.
 
-    They do include arguments, and no instruction unsets one. So each stage begins with one whose name is the
-    stack's alone, and whose value changes with the secrets.
+    BuildKit's cache keys include neither labels nor secrets. They do include build arguments, and no
+    instruction can unset an argument. So each stage begins with an ARG whose name is unique to the stack, and
+    whose value changes with the secrets.
     """
     cache = derive_id("build cache", job.user.stacks[0], job.user.id)
     secrets = job.section.secrets

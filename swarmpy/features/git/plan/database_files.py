@@ -9,7 +9,7 @@ from swarmpy.model.specs import ContainerSpec, Mount
 
 
 def content(bind: Bind) -> bytes | None:
-    """Return what the commit has at a source, or None if that is no file."""
+    """Return the committed content of a bind source, or None if the source is not a file."""
     if bind.data:
         return bind.data
     return next((entry.data for entry in bind.entries if entry.kind == "file" and not entry.path), None)
@@ -29,7 +29,10 @@ def is_database(bind: Bind, target: str) -> bool:
 
 
 def link_obstacle(container: ContainerSpec, target: str, project_targets: set[str]) -> str:
-    """Return why the node could not put a link at `target`, or "". The project's own mounts allow one."""
+    """Return why the node could not put a symbolic link at `target`, or "" if it can.
+
+    A link is always possible inside the project's own mounts, whose targets are `project_targets`.
+    """
     around = [mount for mount in container.mounts if below(target, posixpath.normpath(mount.target))]
     if not around:
         return "the service has `read_only`" if container.read_only else ""

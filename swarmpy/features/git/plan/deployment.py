@@ -50,7 +50,7 @@ class Request(msgspec.Struct, frozen=True, rename="pascal"):
     locations: dict[str, str] = msgspec.field(default_factory=dict)
     """`KIND/NAME` to `FILE:LINE`."""
     needed: frozenset[str] = frozenset()
-    """For `swarmpy run`, the names of the services that its own depends on."""
+    """For `swarmpy run`, the names of the services that the requested service depends on."""
 
 
 def deployer(state: ClusterState, follow: Follow) -> User:
@@ -79,7 +79,11 @@ def image_of(spec: Json) -> str:
 
 
 def auth_for(state: ClusterState, logins: dict[str, str], spec: Json, stack: str) -> str:
-    """Return the stack's credentials for a spec's image, or its service's for that repository."""
+    """Return the registry credentials for a spec's image.
+
+    The stack's login for that registry comes first. Without one, the credentials that the deployed service
+    has stored for the same repository are used.
+    """
     old = state.service_named(spec["Name"])
     key = old.id if old and history.stack_of(old) == stack else ""
     stored = images.stored_auth(state, key, image_of(spec), same_repository=True)
@@ -96,7 +100,10 @@ def pin(spec: Json, digest: str, platforms: list[dict[str, str]] | None) -> None
 
 
 def placement_of(platforms: list[dict[str, str]]) -> list[dict[str, str]]:
-    """Return a registry's platforms in the form of a placement, which takes "arm" for any architecture."""
+    """Convert the platforms from a registry to those of a placement.
+
+    For "arm", the architecture is left out, so that it matches any.
+    """
     pairs = ((one.get("architecture", ""), one.get("os", "")) for one in platforms)
     known = (pair for pair in pairs if "unknown" not in pair)
     return [
@@ -125,7 +132,10 @@ def keep_deployed(spec: Json, old: Json | None) -> None:
 
 
 def assume_same_image(spec: Json, old: Json | None) -> None:
-    """For a plan, which neither builds nor asks a registry: keep all that pinning gave the deployed spec."""
+    """Give a spec the digest and the image labels of the deployed spec, if the image's name is unchanged.
+
+    This is for --plan, which neither builds images nor asks a registry.
+    """
     keep_deployed(spec, old)
     if old is None or image_of(spec) != image_of(old):
         return

@@ -1,4 +1,7 @@
-"""The services that keep their image's digest through a commit: those of any deployment, and a few more."""
+"""Decides which services keep their image's digest when a commit is deployed.
+
+These are the services that keep it in any deployment, and a few more that `reasons` describes.
+"""
 
 from swarmpy.features.git.plan.deployment import Json, Request, image_of, routed_services
 from swarmpy.features.stacks.plan.deploy import OptionalKeys
@@ -12,10 +15,11 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def reasons(owner: Owner, specs: list[Json], request: Request, *, watched: bool) -> dict[str, str]:
-    """Return by service why it keeps its digest. `watched` is `--images`.
+    """Return, for each service that keeps its image's digest, the reason. `watched` is `--images`.
 
-    A commit is seldom meant to upgrade what it does not build, so the only writer of a volume stays too. The
-    parts of one application must not run different versions: they have one tag, or one variable for theirs.
+    A commit is seldom meant to upgrade an image that it does not build, so the only writer of a volume keeps
+    its digest too. The parts of one application must not run different versions. So a service also keeps its
+    digest if it has the same tag as a service that does, or takes its tag from the same variable.
     """
     policies = {name: keys.pull_policy for name, keys in request.optional.items()}
     images = {spec["Name"]: canonical_name(image_of(spec)) for spec in specs}

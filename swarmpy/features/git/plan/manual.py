@@ -1,4 +1,7 @@
-"""What a commit does to the manual changes of its stack: it keeps settings, and reverts and names others."""
+"""What a commit does to the manual changes of its stack.
+
+The commit keeps the stack's settings. It reverts all other manual changes, and warnings name them.
+"""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -25,8 +28,9 @@ from swarmpy.state.cluster_state import ClusterState
 def _gets_imported_volume(state: ClusterState, stack: Stack, name: str) -> bool:
     """Return whether a commit gives the service a volume that exists, and that no service mounts yet.
 
-    The operator is told to stop a service while its data is copied to such a volume. It has to start with
-    this commit: before it, it would write to the original, and the release may wait for it.
+    The operator is told to stop a service while its data is copied to such a volume. This commit must start
+    the service again. Started earlier, the service would write to the original data. It cannot start later
+    either, because the release may wait for it.
     """
     sources = set[str]()
     for text, _ in stack.services:
@@ -39,7 +43,10 @@ def _gets_imported_volume(state: ClusterState, stack: Stack, name: str) -> bool:
 
 
 def respected(state: ClusterState, stack: Stack, build: Build) -> Stack:
-    """Return a commit's stack with its settings, and without undoing a rollback. Raises StackError."""
+    """Return a commit's stack with the stored settings applied. Raises StackError.
+
+    Jobs that would undo a rollback are marked as skipped.
+    """
     settings = stored.of(state, stack.name)
     counts = {
         name: count
@@ -61,7 +68,7 @@ def _skipped_jobs(state: ClusterState, stack: Stack, build: Build) -> frozenset[
     for release in reversed(history.releases_of(state, stack.name)):
         if release.restores:
             *_, origin = history.lineage(state, stack.name)
-            if origin.held:  # its services have yet to see those jobs complete
+            if origin.held:  # that release's services still wait for those jobs to complete
                 break
             views = (service_view(text) for text, _ in stack.services)
             return frozenset(view.name for view in views if run_once.runs_once(state, origin, view))
@@ -71,7 +78,10 @@ def _skipped_jobs(state: ClusterState, stack: Stack, build: Build) -> frozenset[
 
 
 def annotated(state: ClusterState, stack: str, steps: list[Step]) -> list[Step]:
-    """Return a commit's steps with the manual changes that they revert. No text has a value."""
+    """Return a commit's steps, with a warning for each manual change that a step reverts.
+
+    The warnings name keys, and never contain values.
+    """
     return [
         replace(step, warnings=(*step.warnings, *_reverted(state, stack, step)))
         if step.kind == "service"
@@ -103,7 +113,7 @@ def _reverted(state: ClusterState, stack: str, step: Step) -> Iterator[str]:
 
 
 def _since_commit(state: ClusterState, stack: str) -> tuple[Release | None, list[Release]]:
-    """Return the release that stands for the repository's files, and the manual ones that build on it."""
+    """Return the release that represents the repository's files, and the manual releases made since."""
     base = None
     manual: list[Release] = []
     for release in history.lineage(state, stack, past_deployments=True):
@@ -155,7 +165,7 @@ def with_warning(
 
 
 def _departs(before: ClusterState, after: ClusterState, stack: str, name: str) -> bool:
-    """Return whether a change takes a service away from its file, in a way that a commit undoes."""
+    """Return whether a change makes a service differ from its Compose file, so that a commit reverts it."""
     base, _ = _since_commit(before, stack)
     if base is None:
         return True
@@ -168,7 +178,8 @@ def _departs(before: ClusterState, after: ClusterState, stack: str, name: str) -
     if old is not None:
         views = [service_view(specs.text_of(item)) for item in (old, new)]
         paths &= changed_paths(*views)
-        for file in views[1].task_template.container.files:  # an external one keeps its new revision
+        # an external secret or config keeps its new revision
+        for file in views[1].task_template.container.files:
             found = after.table(REGISTRY[file.kind]).get(file.id)
             is_external = found is not None and found.view.labels.get(NAMESPACE_LABEL) != stack
             if is_external and file.id not in before.table(REGISTRY[file.kind]):

@@ -1,7 +1,7 @@
-"""Gives each relative bind source of a commit to its stack: as a volume, a database or the release's files.
+"""Replaces each bind mount of a relative path in a commit: by a volume, a database or delivered files.
 
-No node has the checkout, and its path is the same for all stacks. So such a source stays a bind mount only if
-the stack has the grant for it.
+No node has the checkout, and the checkout's path is the same for all stacks. So such a source stays a bind
+mount only if the stack has the grant for it.
 """
 
 import posixpath
@@ -57,7 +57,10 @@ class _Use:
 
     @property
     def is_outside(self) -> bool:
-        """The sandbox has no home directory, so ~ stays in the path."""
+        """Whether the path is outside the repository.
+
+        The sandbox has no home directory, so ~ is not expanded, and is recognized here.
+        """
         return not self.bind.project_path or self.bind.project_path.split("/")[0] == "~"
 
     @property
@@ -80,8 +83,10 @@ class _Use:
 
 
 def resolve(state: ClusterState, stack: Stack, obstacles: Obstacles) -> Stack:
-    """Return the stack without bind mounts of relative paths. One that can be neither a volume nor delivered
-    is added to `obstacles` and left out, so that no later check advises a grant for it. Raises StackError.
+    """Return the stack without bind mounts of relative paths. Raises StackError.
+
+    A mount that can become neither a volume nor delivered files is added to `obstacles`. It is also removed
+    from the spec, so that no later check advises a grant for it.
     """
     paths = _Paths(Owner(state, stack.name), stack, obstacles)
     services = tuple((paths.rewrite(text), auth) for text, auth in stack.services)
@@ -108,7 +113,10 @@ def _uses(owner: Owner, stack: Stack) -> list[_Use]:
 
 
 class _Paths:
-    """Decides for all services together, because they must agree on what a path is."""
+    """Decides what each relative path becomes.
+
+    It considers all services together, because the services that share a path must treat it alike.
+    """
 
     def __init__(self, owner: Owner, stack: Stack, obstacles: Obstacles) -> None:
         self._obstacles = obstacles
@@ -130,7 +138,7 @@ class _Paths:
         self.remarks: dict[str, Remarks] = {}
 
     def _is_for_data(self, use: _Use) -> bool:
-        """Return whether a committed folder is there for what tasks write."""
+        """Return whether a committed folder is meant for the data that tasks write."""
         if use.is_blank_folder:
             return True
         if use.bind.problem or not (use.bind.is_ignored and gate_is_open(self._owner.state)):
@@ -139,7 +147,11 @@ class _Paths:
         return use.path in self._existing or not any(map(self._is_read_by_several, uses))
 
     def _find_databases(self) -> dict[str, Database]:
-        """Return by path where each database file is kept: in the volume of a folder above it, or its own."""
+        """Return, by path, where each database file is kept.
+
+        That is the volume of a folder above the file, if there is one, and otherwise a volume for that file
+        alone.
+        """
         stack = self._owner.stack
         existing = path_volumes.existing(self._owner, path_volumes.FILE)
         labels = (self._deployed(service.name).labels for service in self._owner.own_services)
@@ -174,9 +186,11 @@ class _Paths:
         return database_files.link_obstacle(use.spec.task_template.container, use.target, own)
 
     def _is_read_by_several(self, use: _Use) -> bool:
-        """Return whether a committed path stays read-only, because its tasks may not fit on one volume.
+        """Return whether a committed path must stay read-only, because its tasks may not fit on one volume.
 
-        That is so with canaries, and for replicas that already have it read-only, or several services a file.
+        That applies to a service with canaries. It also applies where the deployed service already gets the
+        path read-only, and either may have several replicas, or shares the path with another service. Sharing
+        does not count for a folder in which git ignores new files.
         """
         if use.is_missing:
             return False
@@ -275,7 +289,10 @@ class _Paths:
         return [f"{_shown(path)} is the volume {name}" for name, path in paths.items() if name not in before]
 
     def _link_databases(self, view: ServiceSpec, spec: dict[str, Any], uses: list[_Use]) -> list[str]:
-        """Put links in place of the databases' mounts, and return a note for each that is new to the spec."""
+        """Replace the mounts of database files in `spec` by links into their volumes.
+
+        Return a note for each database that the deployed service does not have yet.
+        """
         container = spec["TaskTemplate"]["ContainerSpec"]
         stack = self._owner.stack
         apart = {path for path, one in self._databases.items() if not path_volumes.path_of(stack, one.volume)}
@@ -308,7 +325,10 @@ class _Paths:
         ]
 
     def _deliver_seed(self, spec: dict[str, Any], path: str) -> None:
-        """Send the committed database, which a new volume starts with. Note whether the commit changes it."""
+        """Deliver the committed database file, which is the initial content of a new volume.
+
+        If the volume exists already and the commit changes the file, record that for a warning.
+        """
         bind = next(use.bind for use in self._uses if use.path == path)
         if not database_files.content(bind):
             return
@@ -324,10 +344,10 @@ class _Paths:
     def _nested(
         self, container: ContainerSpec, uses: list[_Use], paths: set[str]
     ) -> Iterator[tuple[str, str, _Use]]:
-        """Yield (target, path, use) for those of `paths` that are within the folders that a container mounts.
+        """Yield (target, path, use) for each of `paths` that lies inside a folder which the container mounts.
 
-        A mount of the whole project is there for its code. It gets no volume that only other services mount,
-        which would tie it to the database's node.
+        A mount of the whole project is meant for the code. It does not get the volumes that only other
+        services mount, because such a volume would tie the service to the node of, say, the database.
         """
         taken = {posixpath.normpath(mount.target) for mount in container.mounts}
         taken.update(file.path for file in container.files)
@@ -343,7 +363,7 @@ class _Paths:
                         yield target, path, use
 
     def _volume_mount(self, name: str, target: str, *, read_only: bool) -> dict[str, Any]:
-        """Like a bind mount, it hides the image's files."""
+        """Return a volume mount with NoCopy, so that it hides the image's files as a bind mount would."""
         stack = self._owner.stack
         labels = {NAMESPACE_LABEL: stack}
         if (follow := self._owner.state.follows.get(stack)) and follow.parent:
@@ -364,14 +384,20 @@ class _Paths:
         return tuple(sorted(folders - {""}))
 
     def _placeholders(self, path: str) -> dict[str, bytes]:
-        """Return the files that the deployed specs hold for a volume. They stay, so that nothing restarts."""
+        """Return the placeholder files that the deployed specs list for a path's volume.
+
+        The new specs keep them, because a changed label would restart the tasks.
+        """
         name = path_volumes.volume_name(self._owner.stack, path)
         labels = (self._deployed(service.name).labels for service in self._owner.own_services)
         found = (project_mounts.from_labels(one).placeholders.get(name) for one in labels)
         return next(filter(None, found), {})
 
     def _has_new_files(self, use: _Use) -> bool:
-        """Git's own markers do not count, since a database initializes only a volume that is empty."""
+        """Return whether the commit has files at the path, other than the placeholders already deployed.
+
+        Markers such as .gitkeep do not count, because a database initializes only an empty volume.
+        """
         return use.has_files and (not use.files or use.files != self._placeholders(use.path))
 
     def _warning(self, use: _Use) -> str:

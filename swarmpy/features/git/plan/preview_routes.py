@@ -1,4 +1,7 @@
-"""Gives a preview the routes that `--route` gave its parent, before their hosts are replaced by its own."""
+"""Gives a preview the routes that `--route` gave its parent stack.
+
+The routes still have the parent's hosts here. `preview_specs` replaces them later.
+"""
 
 from msgspec.structs import replace
 
@@ -12,7 +15,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def inherited(state: ClusterState, preview: Follow) -> StackSettings:
-    """Return those routes, for the preview's services. Production's maintenance is not among them."""
+    """Return the parent's stored routes, pointed at the preview's services and without `maintenance`."""
     settings = stored.of(state, preview.parent)
     given = {}
     for address, key in stored.routed(settings).items():
@@ -24,7 +27,11 @@ def inherited(state: ClusterState, preview: Follow) -> StackSettings:
 
 
 def apply(settings: StackSettings, services: list[Json]) -> None:
-    """Change the specs in place. They go on naming what is lifted, or the preview would keep that."""
+    """Merge the inherited routes into the specs' labels, in place.
+
+    Each label still names the protections that its routes lift explicitly. Otherwise the preview would keep
+    those protections.
+    """
     if not (settings.routes or settings.protections):
         return
     texts = {spec["Name"]: compact_json(spec) for spec in services}

@@ -17,7 +17,7 @@ MAX_LISTED = 4
 
 
 def private_ports(owner: Owner, services: list[Json]) -> PrivatePorts:
-    """Return a commit's ports if all are left out as databases', and the stack has no route either."""
+    """Return a commit's ports if the stack has no route, and all of them are left out as database ports."""
     if routed_services(owner, services):
         return []
     return ports.private_ports(owner, [service_view(compact_json(spec)) for spec in services])
@@ -26,9 +26,14 @@ def private_ports(owner: Owner, services: list[Json]) -> PrivatePorts:
 def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
     """Remove from the specs each port that is neither granted nor open now, and return at most one note.
 
-    Without a route, the ports are the only way in. They stay, and admission asks for their grants. It asks
-    for none if the cluster chooses the number, so such a port is still left out if it is a database's, or
-    once the route is gone. So is any port of a database if a new stack has no other, or has chosen that.
+    In a stack without a route, ports are the only way in. So they stay, and admission asks for their grants.
+    There are two exceptions.
+
+    A port whose number the cluster chooses needs no grant, so nobody would be asked. Such a port is still
+    removed if it is a database's, or if the stack has had a route before.
+
+    A database's port with a fixed number is removed if the stack is new and has no other kind of port, or if
+    the stack has the stored choice `closed-ports`.
     """
     is_routed = bool(routed_services(owner, services)) or _runs_with_route(owner, commit)
     was_routed = is_routed or owner.state.follows[owner.stack].has_closed_ports or has_had_route(owner)
@@ -59,7 +64,11 @@ def first_notes(owner: Owner, services: list[Json]) -> list[str]:
 
 
 def _runs_with_route(owner: Owner, commit: str) -> bool:
-    """Return whether the commit runs with a route now. Its ports must not keep an admin from removing it."""
+    """Return whether this commit is running now, and the stack has a route.
+
+    The commit's ports are then still left out, so that their missing grants do not keep an admin from
+    removing the route.
+    """
     is_running = status.running_commit(owner.state, owner.state.follows[owner.stack]) == commit
     return is_running and any(service.view.routes for service in owner.own_services)
 

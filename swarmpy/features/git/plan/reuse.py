@@ -1,4 +1,7 @@
-"""Finds the image built from the same inputs. A second build would differ, and restart its services."""
+"""Finds an existing image that was built from the same inputs, so that the build can be skipped.
+
+A second build would give a different image, which would restart the services that use it.
+"""
 
 import hashlib
 import re
@@ -22,16 +25,20 @@ _ALWAYS_READ = ("HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "NO_PROXY", "ALL_PROXY
 
 
 class Inputs(NamedTuple):
-    """An entry of `Image.built_from`. `pulled` is "" if a registry has not told a base image's digest."""
+    """The two hashes of a build's inputs, as stored in `Image.built_from`.
+
+    `pulled` covers the base images from registries. It is "" if the digest of any of them is unknown.
+    """
 
     own: str
     pulled: str
 
 
 def inputs(job: Job, bases: Sequence[Base], digests: Sequence[str]) -> Inputs:
-    """Hash what a build depends on, which is neither its node nor its builder. `digests` are of pulled bases.
+    """Hash the inputs of a build. `digests` are those of the base images that come from registries.
 
-    The hashes are stored: a change in how they come about replaces every image with the next commit.
+    The node and the builder are not inputs. The hashes are stored, so any change in how they are computed
+    makes the next commit rebuild and replace every image.
     """
     section = job.section
     text = "\n".join([*job.dockerfile.preamble, *job.dockerfile.body])
@@ -57,9 +64,11 @@ def inputs(job: Job, bases: Sequence[Base], digests: Sequence[str]) -> Inputs:
 
 
 def unchanged(state: ClusterState, job: Job, wanted: Inputs, stored: Set[str]) -> Image | None:
-    """Return the image to keep, preferably the deployed one, which also stays while a registry is down.
+    """Return an existing image with the `wanted` inputs, preferably the deployed one, or None.
 
-    An image whose blobs are not among the `stored` counts only while it runs, as it may be lost otherwise.
+    While a registry is down, the base images' digests are unknown, and only the deployed image qualifies. An
+    image whose blobs are not all in `stored` qualifies only while a task runs it, because it may otherwise be
+    lost.
     """
     if job.section.no_cache:
         return None

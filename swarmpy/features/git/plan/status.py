@@ -38,7 +38,7 @@ def previews_of(state: ClusterState, stack: str) -> list[Follow]:
 
 
 def origin_of(state: ClusterState, follow: Follow) -> Follow:
-    """Return the object that has the repository and the settings."""
+    """Return the Follow that holds the repository and the settings: a preview's parent, or `follow`."""
     return state.follows.get(follow.parent) or follow
 
 
@@ -66,7 +66,7 @@ def _only_reverts_variables(release: Release) -> bool:
 
 
 def running_commit(state: ClusterState, follow: Follow) -> str:
-    """Return the commit that the stack's services go back to, or "" if that is none of the repository's."""
+    """Return the commit that the stack's services were deployed from, or "" if none of the repository's."""
     if not owned(state, SERVICE, follow.id):
         return ""
     if returned := returns.find(state, follow.id):
@@ -86,9 +86,10 @@ def running_commit(state: ClusterState, follow: Follow) -> str:
 
 
 def rollback_holds(state: ClusterState, follow: Follow) -> bool:
-    """Return whether the last commit that was tried is rolled back, whatever variables changed.
+    """Return whether the last commit that was tried has been rolled back.
 
-    A failed commit counts once one of its tasks has started, because another try may migrate data again.
+    Later builds that only changed variables are ignored. A failed commit counts as rolled back once one of
+    its tasks has started, because another attempt may migrate data again.
     """
     builds = builds_of(state, follow.id)
     if not builds or follow.redeploy:
@@ -140,7 +141,11 @@ def log_of(build: Build) -> str:
 
 
 def earlier_wait(build: Build, log: bytes) -> str:
-    """Return what stopped the build's last try, until this try's `log` shows that it has come further."""
+    """Return the reason for which the build's last attempt stopped, or "".
+
+    The reason is kept until this attempt's `log` has more lines than the last one's, which shows that it got
+    further.
+    """
     if not build.reason or zlib.decompress(log).count(b"\n") > log_of(build).count("\n"):
         return ""
     return build.reason
@@ -197,7 +202,7 @@ def summary(state: ClusterState, follow: Follow) -> str:
 
 
 def omissions(state: ClusterState, follow: Follow) -> Iterator[str]:
-    """Yield what the list of builds does not show: why one is missing, or why the last does not run."""
+    """Yield the warnings for the list of builds: why a build is missing, or why the last is not running."""
     if error := origin_of(state, follow).error:
         yield f"new commits are not deployed, because the repository cannot be read: {error}"
     if follow.registry_error:

@@ -20,7 +20,7 @@ def is_pattern(name: str) -> bool:
 
 
 def names_tags(name: str, listing: Listing) -> bool:
-    """Return whether a new `--branch` means tags. A branch comes before a tag of the same name."""
+    """Return whether a new `--branch` means tags. If a branch and a tag have that name, the branch wins."""
     return is_pattern(name) or (name not in listing.heads and name in listing.tags)
 
 
@@ -42,7 +42,11 @@ def choose(pattern: str, names: Collection[str]) -> str:
 
 
 def resolve(settings: FollowSettings, listing: Listing) -> tuple[str, dict[str, str]]:
-    """Return the chosen tag, if any, and the branches' commits with the tag's under the followed name."""
+    """Return the chosen tag or "", and the commit of each branch.
+
+    If the stack follows tags, the chosen tag's commit is listed under the followed name, as if that were a
+    branch.
+    """
     if not settings.follows_tags:
         return "", listing.heads
     heads = {name: commit for name, commit in listing.heads.items() if name != settings.branch}
@@ -52,14 +56,20 @@ def resolve(settings: FollowSettings, listing: Listing) -> tuple[str, dict[str, 
 
 
 def advanced(follow: Follow, tag: str, commit: str) -> Follow:
-    """Return the stack at this tag, unless it has been at a higher one, which must have been deleted."""
+    """Return the stack with this tag as its current one, unless that would be a downgrade.
+
+    A lower tag is chosen only if the higher one was deleted. The stack then stays where it is.
+    """
     if follow.tag and _version(follow.branch, tag) < _version(follow.branch, follow.tag):
         return follow
     return replace(follow, tag=tag, tag_commit=commit)
 
 
 def with_settings(follow: Follow, settings: FollowSettings) -> Follow:
-    """Return the stack with these settings. Another `--branch` is an explicit choice, and may be older."""
+    """Return the stack with these settings.
+
+    A different `--branch` resets the current tag, because an explicit choice may go back to an older version.
+    """
     if follow.settings is None or follow.settings.branch != settings.branch:
         follow = replace(follow, tag="", tag_commit="")
     return replace(follow, settings=settings, branch=settings.branch)

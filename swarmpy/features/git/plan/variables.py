@@ -25,7 +25,7 @@ from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
 _NAME = re.compile(r"[\w.\[\]-]{1,250}")
-"""What an env file accepts."""
+"""Matches the variable names that an env file accepts."""
 
 
 def dotenv_path(files: Sequence[str]) -> str:
@@ -50,13 +50,19 @@ def _store(
 
 
 def credentials(settings: FollowSettings) -> frozenset[tuple[str, str]]:
-    """Return the path and name of each credential that production stores. A secret's file is one."""
+    """Return the path and name of each credential that production stores.
+
+    A secret's file counts as a credential, and has the name "".
+    """
     entries = settings.entries(previews=False)
     return frozenset((path, name) for path, name, _ in entries if not name or names_credential(name))
 
 
 def reads_dotenv(values: dict[str, str], env: EnvSettings, *, previews: bool) -> bool:
-    """Return whether the committed `.env` is interpolated. It may name production, so a preview's is not."""
+    """Return whether the committed `.env` is used for interpolation.
+
+    A preview never uses it, because its values may refer to production.
+    """
     if previews:
         return False
     return not values if env.reads_dotenv is None else env.reads_dotenv
@@ -165,7 +171,7 @@ def _check_place(settings: FollowSettings, change: ChangeVariables) -> None:
 
 
 def shortfalls(state: ClusterState, settings: FollowSettings, change: ChangeVariables) -> Iterator[str]:
-    """Yield what a change to `settings` leaves as it is, against the user's likely intent."""
+    """Yield warnings where a change of variables has less effect than the user probably intends."""
     if change.previews and not settings.previews:
         yield f"previews are off: run 'swarmpy stack follow --previews PATTERN {change.stack}' to use this"
     if _place(settings, change):
@@ -217,9 +223,10 @@ def _changed_values(values: dict[str, str], change: ChangeVariables) -> dict[str
 
 
 def replaced(state: ClusterState, stack: str, settings: FollowSettings, *, previews: bool) -> FollowSettings:
-    """Complete `settings`, in which `stack follow` has replaced all variables.
+    """Return `settings` with their `EnvSettings` updated, after `stack follow` has replaced all variables.
 
-    A new value is confirmed unless a service runs with one that was never stored, such as the committed one.
+    A new value counts as confirmed, unless a service runs with a value that was never stored, such as the
+    committed one.
     """
     follow = state.follows.get(stack) or Follow(id=stack)
     before, _ = stored(follow.settings or FollowSettings(), previews=previews)
@@ -256,9 +263,11 @@ def with_record(
 
 
 def with_changes(state: ClusterState, follow: Follow, build: Build, release: Release) -> Release:
-    """Return a build's release with the variables that it changes. If the commit stays, it is their users'.
+    """Return a build's release with the earlier values of the variables that it changes.
 
-    A variable that was added for a new commit is no change: after a rollback, the next commit needs it too.
+    If the release deploys the running commit again, its authors are the users who changed the variables. A
+    variable that was added for a new commit is not recorded as a change: a rollback must not remove it,
+    because the next commit needs it too.
     """
     changes = follow.undeployed if release.steps else ()
     if build.commit != status.running_commit(state, follow):
@@ -270,7 +279,7 @@ def with_changes(state: ClusterState, follow: Follow, build: Build, release: Rel
 
 
 def failure_problems(facts: Facts) -> Iterator[Problem]:
-    """Yield the stacks whose next deployment would use values with which one has failed."""
+    """Yield a problem for each stack that still stores values with which a deployment has failed."""
     for follow in facts.state.follows.rows.values():
         names = ", ".join(one.running.label for one in follow.undeployed if one.has_failed)
         if not names or not follow.branch or (latest := history.latest(facts.state, follow.id)) is None:
@@ -292,7 +301,7 @@ def failure_problems(facts: Facts) -> Iterator[Problem]:
 
 
 def conflict_problems(facts: Facts) -> Iterator[Problem]:
-    """Yield the stacks that run with other values than the stored ones, until an admin confirms those."""
+    """Yield a problem for each stack whose services do not run with its stored, unconfirmed values."""
     for follow in facts.state.follows.rows.values():
         values, env = stored(follow.settings or FollowSettings(), previews=False)
         unconfirmed = sorted(values.keys() - env.confirmed)
