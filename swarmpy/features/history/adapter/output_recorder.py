@@ -29,7 +29,7 @@ MAX_EARLIER_TASKS = 20
 
 
 class _Saved(msgspec.Struct, frozen=True):
-    """What is remembered of a container. Without a source, it is excluded."""
+    """The saved state of one container. If `source` is None, the container is excluded from recording."""
 
     source: Source | None = None
     cursor: Cursor | None = None
@@ -53,7 +53,11 @@ class _Reader:
 
 
 class OutputRecorder:
-    """Its cursors are saved in `path`, after their lines. Lines that are read again are still shown once."""
+    """Records the containers' output, and saves in `path` how far each log has been read.
+
+    The cursors are saved after the lines are stored, so a restart may read some lines again. Such lines are
+    still shown only once.
+    """
 
     def __init__(self, store: LogStore, path: Path, clock: Clock) -> None:
         self._store = store
@@ -101,7 +105,11 @@ class OutputRecorder:
                 self._note_gap(self._readers[key], 0)
 
     def _hand_over(self, key: str, source: Source) -> None:
-        """Save this at once, or lines that are read again would be stored a second time, for another task."""
+        """Attribute the container's next lines to a new task, and save that at once.
+
+        Otherwise, lines that are read again after a restart would be stored a second time, under another
+        task.
+        """
         reader = self._readers[key]
         reader.earlier = (reader.source, *reader.earlier)[:MAX_EARLIER_TASKS]
         reader.source = source
@@ -129,8 +137,10 @@ class OutputRecorder:
         return not any(reader.log.backlog for reader in self._readers.values())
 
     def _limit_backlogs(self, containers: Containers, *, is_stalled: bool) -> None:
-        """Skip what is too far behind. A removed container's files take disk space while they are open, so
-        those of one service share a limit, and the first ones of a crash loop have priority.
+        """Skip the lines of logs that are too far behind, and close the finished logs of removed containers.
+
+        A removed container's files take disk space for as long as they are open. So the removed containers of
+        one service share one limit, and the earliest containers of a crash loop have priority.
         """
         held = Counter[str]()
         for key, reader in self._readers.items():
@@ -197,7 +207,10 @@ class OutputRecorder:
         self.gaps = fold_gaps([*self.gaps, gap])
 
     def _exclude(self, key: str) -> None:
-        """Save this at once: after a restart, the service that asked for it may be gone."""
+        """Stop recording a container for good, and save that at once.
+
+        After a restart, the service that opted out may be gone, so the decision could not be made again.
+        """
         if self._saved.get(key) != _Saved():
             self._close_reader(key)
             self._saved[key] = _Saved()

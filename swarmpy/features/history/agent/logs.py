@@ -43,7 +43,7 @@ lazy from swarmpy.features.history.plan.log_loss import without_copied
 logger = logging.getLogger(__name__)
 
 INTERVAL = 1.0
-"""Seconds between passes over the logs. A node that is lost takes about this much of them with it."""
+"""Seconds between passes over the logs. If a node is lost, about this much of its latest logs is lost too."""
 PASSES_PER_TIDY = 120
 COPY_PAUSE = 0.1
 """Seconds between the messages of a backlog of copies, which limits them to a few megabytes a second."""
@@ -54,7 +54,10 @@ MAX_WAIT = 1.0
 
 
 class LogRecorder(AgentPart):
-    """It begins once the leader has sent the settings. Until then, the Engine's files hold the lines."""
+    """Records the node's logs, starting when the leader has sent the settings.
+
+    Until then, the lines wait in the Engine's files.
+    """
 
     def __init__(self, agent: AgentContext, logs: KeptLogs) -> None:
         self._agent = agent
@@ -63,7 +66,11 @@ class LogRecorder(AgentPart):
         self._applied: LogSettings | None = None
         self._engine_root = ""
         self._tasks: dict[str, Source | None] = {}
-        """Noted when a task is first seen, because its assignment loses the labels of a removed service."""
+        """By task ID, the source to record its output under, or None if it is not recorded.
+
+        This is noted when the task is first seen, because its assignment loses the service's labels once the
+        service is removed.
+        """
         self._routed: dict[str, tuple[Source, int]] = {}
         self._recorded = asyncio.Event()
         self._holder = ""
@@ -112,7 +119,7 @@ class LogRecorder(AgentPart):
                 self._tasks[key] = None
 
     def check_start(self, action: Start, /) -> None:
-        """Note whose container this is."""
+        """Note the task's source before its container starts."""
         self._note_task(action.key, self._agent.clock.now())
 
     async def before_removal(self, action: Remove, /) -> None:
@@ -164,7 +171,9 @@ class LogRecorder(AgentPart):
         for container in self._agent.state.task_containers:
             if container.started_at and only in ("", container.id):
                 task_id = container.labels.get(TASK_LABEL, "")
-                if task_id != container.task_id:  # a later task's lines begin once it has said when
+                # The container was restarted in place. Its lines belong to a later task only once that task's
+                # start time is known.
+                if task_id != container.task_id:
                     task_id = in_place.runs(self._agent.state.tasks, container.id, task_id)[-1].task_id
                 self._note_task(task_id, container.started_at)
                 if task_id in self._tasks:
@@ -216,7 +225,10 @@ class LogRecorder(AgentPart):
     # ------------------------------------------------------------ copies
 
     def _other_managers(self) -> list[tuple[str, str]]:
-        """Return them in an order that differs between nodes, so that they share the copies."""
+        """Return the other managers, in an order that differs between nodes.
+
+        That spreads the nodes' copies over the managers.
+        """
         own = self._agent.node_id
         others = [manager for manager in self._agent.session.managers if manager[0] != own]
         return sorted(others, key=lambda manager: hashlib.sha256(f"{own}{manager[0]}".encode()).digest())
@@ -226,7 +238,7 @@ class LogRecorder(AgentPart):
             await self._recorded.wait()
             self._recorded.clear()
             if number % PASSES_PER_TIDY == 0:
-                self._holder = ""  # the first choice may be back
+                self._holder = ""  # try the preferred manager again, since it may be back
             with self._logging_errors("copy"):
                 while self._other_managers() and await self._logs.copy(self._send):  # noqa: ASYNC110  a rate limit
                     await asyncio.sleep(COPY_PAUSE)

@@ -16,12 +16,18 @@ from swarmpy.ports import EngineError, ObservedContainer
 from swarmpy.ports.volumes import VolumeError
 
 MAX_READS = 20
-"""Containers read in one tick. With more, they take turns, and the others repeat their last reading."""
+"""The most containers that are read in one tick.
+
+If there are more, they take turns, and those that are not read repeat their last reading.
+"""
 READ_TIMEOUT = 4.0
 VOLUME_INTERVAL = 300.0
 VOLUME_TIMEOUT = 120.0
 VOLUME_REST = 200
-"""After measuring a volume, which reads all its directories, leave it alone for this many times as long."""
+"""The pause after measuring a volume, as a multiple of the time that the measurement took.
+
+Measuring is costly, because it reads all of the volume's directories.
+"""
 
 
 def memory_limit(task: AssignedTask) -> int:
@@ -65,7 +71,10 @@ class ServiceMeter:
     def __init__(self, agent: AgentContext) -> None:
         self._agent = agent
         self.kernel: KernelUsage | None = None
-        """The Engine is asked only about the containers that this does not report."""
+        """Reads containers' usage from the kernel.
+
+        The Engine is asked only about containers that it does not report.
+        """
         self._readings: dict[str, _Reading] = {}
         self._read_limit = MAX_READS
         self._sizes: dict[str, int] = {}
@@ -133,7 +142,10 @@ class ServiceMeter:
         return Use(sum(cpu), max(cpu), sum(memory), max(memory), memory_limit(largest), disk)
 
     def _plain_volumes(self) -> set[str]:
-        """Leave out replicated volumes: reading one would keep it from being unmounted in a failover."""
+        """Return the volumes to measure: those that running tasks write to, except replicated ones.
+
+        Reading a replicated volume would keep it from being unmounted in a failover.
+        """
         names: set[str] = set()
         for task, container in self.running():
             names.update(set(container.written_volumes).difference(task.replicated_volumes))

@@ -33,13 +33,20 @@ from swarmpy.ports.metrics import NodeMetrics, ServiceMetrics
 from swarmpy.streams.calls import Handler, handle
 
 EXIT_DELAY = 3 * SECOND
-"""A task that still runs this long after a kill has survived it."""
+"""A task that still runs this long after an OOM kill has survived it: only a child process was killed."""
 NATIVE_RUNTIMES = ("runc", "crun", "nvidia")
-"""Others, such as gVisor and Kata, may run a kernel of their own, whose figures only the Engine has."""
+"""The runtimes whose usage the host's cgroups show.
+
+Other runtimes, such as gVisor and Kata, may run a kernel of their own, whose figures only the Engine has.
+"""
 
 
 class Sampler(AgentPart):
-    """Samples from a leader's first request until none has listened for the length of the backlog."""
+    """Samples the node's usage while a leader wants the samples.
+
+    Sampling starts with a leader's first request, and stops once no leader has listened for the time
+    `BACKLOG`.
+    """
 
     def __init__(self, agent: AgentContext, store: RecordStore, kernel: KernelUsage | None) -> None:
         self._kernel = kernel
@@ -76,7 +83,10 @@ class Sampler(AgentPart):
         self._meter.kernel = self._kernel if info.get("DefaultRuntime") in NATIVE_RUNTIMES else None
 
     def on_engine_event(self, event: EngineEvent, /) -> None:
-        """Note a kill for memory. For a child process, this event is all that the Engine reliably shows."""
+        """Record an OOM kill.
+
+        If the victim was a child process, this event is the only reliable sign that the Engine gives.
+        """
         local = self._agent.state.tasks.get(event.task_id)
         if event.action != "oom" or local is None or not self._wanted.is_set():
             return
@@ -147,9 +157,10 @@ class Sampler(AgentPart):
                 self._totals = {}
 
     async def _count_requests(self) -> dict[str, Counts]:
-        """Return the increase since the last call.
+        """Return each service's request counts since the last call.
 
-        A service's first reading counts for nothing, as the proxy's totals may be older than this daemon.
+        A service's first reading only sets the baseline, because the proxy's totals may include requests from
+        before this daemon started.
         """
         totals = await self._agent.request_totals()
         earlier = self._totals

@@ -51,7 +51,7 @@ WINDOW = 5 * MINUTE
 """The repeats of a `COUNTED` kind share a record for this long, so a crash loop takes little space."""
 MAX_TEXT = 300
 FATAL = "a task"
-"""The variant of a kill for memory that ended the task."""
+"""The `variant` of a MEMORY event whose OOM kill ended the task, and not only a child process."""
 
 
 def between(old: ClusterState, new: ClusterState) -> list[Event]:
@@ -128,7 +128,10 @@ def _only_removes(state: ClusterState, release: Release) -> bool:
 
 
 def _is_automatic_rollback(state: ClusterState, release: Release) -> bool:
-    """Return whether a rollback began at the moment when an atomic release failed. It inherits the author."""
+    """Return whether a release is a rollback that began at the moment when an atomic release failed.
+
+    The author does not show that, because an automatic rollback inherits the failed release's author.
+    """
     return bool(release.restores) and any(
         other.atomic and other.state == "failed" and other.ended_at == release.created_at
         for other in releases_of(state, release.stack)
@@ -143,7 +146,8 @@ def of_release(state: ClusterState, release: Release) -> Event:
         text = f"release {release.number} removed {', '.join(release.changed)}"
     elif not message and release.changed:
         message = f"changed {', '.join(release.changed)}"
-    # A rollback has the commit that it returns to, which its author need not have written.
+    # A rollback's `commit` is the one that it returns to. It is not shown, because the rollback's author need
+    # not have written it.
     commit = "" if release.restores else release.commit
     return Event(
         kind=RELEASE,
@@ -341,7 +345,10 @@ def _addresses(old: ClusterState, new: ClusterState) -> Iterator[Event]:
 
 
 def _is_stuck(task: Task | None) -> bool:
-    """Return whether no node can take the task. The wait for a busy volume or service ends by itself."""
+    """Return whether no node can take the task.
+
+    Waiting for a busy volume or service does not count, because that wait ends by itself.
+    """
     if task is None or task.status.state is not TaskState.PENDING or not task.status.err:
         return False
     return status_text.pending_reason(task.status.err) not in ("volume-busy", "service-busy")
@@ -431,7 +438,11 @@ def of_election(at: int, leader: Node, lost: Node | None) -> Event:
 
 
 def repeated(first: Event, later: Event) -> Event:
-    """Return one event for both. It keeps the first one's cause and task, which a crash loop would erase."""
+    """Merge two occurrences of an event into one.
+
+    The result keeps the first occurrence's cause and task, which the repeats of a crash loop would otherwise
+    overwrite.
+    """
     nodes = tuple(sorted({*first.nodes, *later.nodes}))
     services = tuple(dict.fromkeys(first.services + later.services))
     return replace(

@@ -17,12 +17,18 @@ Inventory = Mapping[int, Sequence[Holding]]
 
 
 def stays(node: Node | None) -> bool:
-    """Return whether the node is up, and is not drained as one that is about to leave would be."""
+    """Return whether the node is expected to stay in the cluster: it is reachable, and not drained.
+
+    A node that is about to leave is usually drained first.
+    """
     return node is not None and is_reachable(node) and node.view.availability != Availability.DRAIN.api_name
 
 
 def keeps_copies(node: Node | None) -> bool:
-    """Return whether the copies on this node can be relied on. Searches ignore those on a worker."""
+    """Return whether the log copies on this node can be relied on: it is a manager that is expected to stay.
+
+    Searches ignore the copies on a worker.
+    """
     return node is not None and stays(node) and node.view.role == Role.MANAGER.api_name
 
 
@@ -46,7 +52,11 @@ def _total(holdings: list[Holding]) -> Holding:
 
 
 def without_copied(inventory: Inventory, node_id: str, replies: Iterable[Copied]) -> list[Holding]:
-    """Return a node's holdings, less its own lines that managers have. Each line goes to only one of them."""
+    """Return what a node keeps, per source node, without its own lines that managers have copies of.
+
+    `replies` has each manager's count of those copies. The counts can be added up, because each line is
+    copied to only one manager.
+    """
     copied = Counter[tuple[str, int]]()
     for reply in replies:
         copied.update({(node_id, hour): lines for hour, lines in reply.hours})
@@ -59,7 +69,11 @@ def without_copied(inventory: Inventory, node_id: str, replies: Iterable[Copied]
 
 
 def at_stake_in_drain(state: ClusterState, node_id: str, holdings: Iterable[Holding]) -> list[Holding]:
-    """Leave out the copies whose originals stay, since most drains are for maintenance."""
+    """Return the holdings to warn about when the node is drained.
+
+    Copies of another node's lines are left out if that node is expected to stay. Most drains are for
+    maintenance, and that node still has the originals.
+    """
     return [one for one in holdings if one.node == node_id or not stays(state.nodes.get(one.node))]
 
 
@@ -91,7 +105,7 @@ def warnings(node_id: str, subject: str, holdings: Sequence[Holding]) -> Iterato
 
 
 def of_absent(node: Node, copied_services: Collection[str]) -> str:
-    """Describe the history of a node that cannot be asked."""
+    """Return the warning for a node that is down, and so cannot be asked which logs only it has."""
     return (
         f"node {node.hostname} is down, so only the managers' copies of its log history remain (services: "
         f"{', '.join(sorted(copied_services)) or 'none'}). If it has not left or been removed yet, start it "

@@ -28,7 +28,10 @@ def of_return(before: Node, node: Node) -> str:
 
 
 def resumed_tasks(old: ClusterState, new: ClusterState, node_id: str) -> str:
-    """Say that a returning node has kept tasks, or return "". It names none, since all users see this."""
+    """Return a sentence if a returning node's tasks are back in service, and otherwise "".
+
+    The sentence names no task, because all users see a node's events.
+    """
     later = (new.tasks.get(task.id) for task in old.tasks_on(node_id) if task.is_resumable)
     if any(task is not None and task.desired is TaskState.RUNNING for task in later):
         return "its tasks that could not move are back in service, without a restart"
@@ -44,7 +47,11 @@ def _restart(before: Node, node: Node) -> str:
 
 
 def new_faults(before: Node, node: Node) -> Iterator[tuple[str, str]]:
-    """Yield (kind, text) for a new incident or Engine outage, and a crash too short to mark it down."""
+    """Yield (kind, text) for each new fault of a node.
+
+    The faults are incidents, an Engine outage, and a reboot or daemon crash that was too short for the node
+    to be marked down.
+    """
     old, new = before.description, node.description
     has_restarted = old.started_at != new.started_at
     if has_restarted and old.boot_id and new.boot_id and is_reachable(before):
@@ -61,7 +68,10 @@ def new_faults(before: Node, node: Node) -> Iterator[tuple[str, str]]:
 
 
 def _lacks_engine(node: Node) -> bool:
-    """Return whether the node's problem is its Engine. A failed disk has an incident of its own."""
+    """Return whether the node is sick because of its Engine.
+
+    A failed disk is excluded, because it is reported as an incident of its own.
+    """
     return is_sick(node) and not node.description.condition(DISK_FAILURE)
 
 
@@ -95,7 +105,11 @@ def _path_effects(node: Node) -> set[str]:
 
 
 def recoveries(before: Node, node: Node) -> Iterator[str]:
-    """Yield a text for each condition that has ended. A daemon that has just started does not know yet."""
+    """Yield a text for each of the node's faults that has ended.
+
+    Nothing is yielded if the daemon has restarted, because a new daemon has not yet detected the faults that
+    remain.
+    """
     if before.description.started_at != node.description.started_at:
         return
     if _lacks_engine(before) and is_reachable(node) and not node.description.problem:

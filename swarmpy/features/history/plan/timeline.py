@@ -21,7 +21,10 @@ TRANSITIONS = (
     pause_events.PAUSE,
 )
 KEPT_APART = 5
-"""The latest repeats of a transition are never folded: what lies between two of them is part of the story."""
+"""How many of a transition's latest repeats are never folded.
+
+They stay separate so that the reader sees what happened between them.
+"""
 MARGINS = {
     events.RELEASE: (0, 0),
     events.UPDATE: (0, 0),
@@ -78,7 +81,7 @@ def concerns(selected: Subject | None, event: Event) -> bool:
         return selected.name in event.nodes
     if event.subject.scope == "stack":
         return event.subject.name == selected.stack
-    # Any node may be a route's way in.
+    # A node's events concern every stack and service, because requests to a route may arrive at any node.
     return event.kind in (events.NODE_DOWN, events.NODE_CHANGE, events.NODE_FAULT, events.ADDRESS)
 
 
@@ -114,9 +117,10 @@ def with_costs(
 
 
 def _without_killed_tasks(found: list[Event]) -> Iterator[Event]:
-    """Leave out the failed tasks that are also recorded as kills for memory, which name the limit.
+    """Leave out the TASK events that duplicate a MEMORY event, which says more: it names the limit.
 
-    A record names only the first of its tasks, so it stays if it counts more tasks than were killed.
+    A TASK event can count several tasks, but names only the first. So it is kept if it counts more tasks than
+    were killed for memory.
     """
     first_tasks: set[str] = set()
     kills: Counter[tuple[str, int]] = Counter()
@@ -146,7 +150,11 @@ def _ticks(hour: int, first: int, last: int) -> range:
 
 
 def _affects(event: Event, service: Subject) -> bool:
-    """A stack's requests also fail when a lost node or a failover takes its database away."""
+    """Return whether an event can explain a service's failed requests.
+
+    A lost node or a failover affects all services of the stacks involved, because it may take a stack's
+    database away.
+    """
     if event.kind in (events.NODE_DOWN, events.FAILOVER):
         involved = (event.subject, *event.services)
         return any(one.id == service.id or (one.stack and one.stack == service.stack) for one in involved)

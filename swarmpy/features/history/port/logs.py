@@ -9,10 +9,14 @@ from swarmpy.model.streams.kept_logs import Chunk, Holding, Query, SearchReply, 
 Containers = Mapping[str, Source | None]
 """By container ID, the task to record. None excludes a container for the rest of its life.
 
-If the task is another than before, the container was restarted in place, and has its lines from `started` on.
+If a container's task differs from the last call, the container was restarted in place. The new task then owns
+the lines from its `started` time on.
 """
 Routed = Mapping[str, tuple[Source, int]]
-"""By service name, the source to record its requests under, and the time from which they are its own."""
+"""By service name, the source to record its requests under, and the time when the service was created.
+
+Earlier requests under that name are not this service's.
+"""
 
 
 class KeptLogs(Protocol):
@@ -25,7 +29,10 @@ class KeptLogs(Protocol):
         """Open the containers' logs, so that they can be read even after the containers are removed."""
 
     async def record_output(self, engine_root: str, containers: Containers) -> None:
-        """Store a bounded amount of new output. Other containers are read to their end, and forgotten."""
+        """Store a bounded amount of new output.
+
+        The log of a container that is no longer in `containers` is read to its end, and then forgotten.
+        """
 
     async def record_requests(self, routed: Routed) -> None:
         """Store the requests that the node's proxy has logged since the last call."""
