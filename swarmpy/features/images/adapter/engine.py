@@ -29,7 +29,11 @@ MAX_INSPECTED = 100
 
 
 async def _in_thread[T](work: Callable[[], T], interrupt: Callable[[], None]) -> T:
-    """Run `work` in a thread. If cancelled, interrupt it and wait: it must not outlive the caller's hold."""
+    """Run `work` in a thread.
+
+    On cancellation, call `interrupt` and wait for the thread to end, because the thread must not outlive the
+    caller's hold on the blobs.
+    """
     thread = asyncio.ensure_future(asyncio.to_thread(work))
     try:
         await asyncio.wait({thread})
@@ -81,7 +85,7 @@ class DockerImages:
         found = await self._inspect(name, manifests=1)
         if await self._uses_containerd():  # its ID is a manifest's digest
             image_id = next(filter(None, map(id_in_tag, found.get("RepoTags") or ())), "")
-            if len(_available_platforms(found)) > 1:  # pulled since it was tagged
+            if len(_available_platforms(found)) > 1:  # more platforms were pulled after it was tagged
                 image_id = ""
         else:
             image_id = found["Id"].removeprefix("sha256:")
@@ -89,7 +93,8 @@ class DockerImages:
 
     async def inspect_of_task(self, task_id: str) -> LocalImage:
         """Return the image from which a task's container was created."""
-        # After a restart in place, only the name has the task's ID.
+        # After a restart in place, the container's label has an earlier task's ID, and only its name has this
+        # task's.
         for filters in ({"label": [f"{TASK_LABEL}={task_id}"]}, {"name": [rf"\.{task_id}$"]}):
             query = {"all": "1", "filters": json.dumps(filters)}
             if containers := await self._client.request("GET", "/containers/json", query=query):
@@ -111,7 +116,8 @@ class DockerImages:
         except EngineError as error:
             if not error.missing:
                 raise
-            # The containerd store fails like this if the image lists a platform that it prefers, but lacks.
+            # The containerd store answers "not found" if the image lists the platform that the store prefers,
+            # but that platform was not pulled.
             if not (available := _available_platforms(await self._inspect(local.engine_id, manifests=1))):
                 raise EngineError(
                     f"{error}. Before version 28, the Engine exports a pulled image only if it has this "
