@@ -22,12 +22,19 @@ from swarmpy.host.versions import PREVIOUS_RELEASE
 from swarmpy.model.versions import version_key
 
 MIN_START_TIME = 20.0
-"""Seconds for a new daemon to become Ready. The old one must be back within the leader's grace of 30 s."""
+"""The minimum seconds that a new daemon gets to become Ready.
+
+If it fails, the old daemon must be back within the leader's grace period of 30 s.
+"""
 PARALLEL_INSTALLS = 8
 _COMMAND = "/usr/local/bin/swarmpy"
 _SAVED = "/opt/swarmpy/previous.tar"
 _PENDING = "/run/swarmpy-upgrade.pending"
-"""Has the new version and its directory, until its daemon was seen Ready or the previous one is back."""
+"""The file that marks an unfinished upgrade.
+
+It holds the new version and its directory. It is removed once the new daemon has been seen Ready, or the
+previous version is restored.
+"""
 _PREPARE = """
 source "$1"
 check_machine "$2"
@@ -55,7 +62,10 @@ echo "Returning to the previous version"
 {_REVERT}
 exit 1
 """
-"""Runs to its end on the machine, even if the connection is lost."""
+"""The script that switches a machine to the new release, and reverts if that fails.
+
+It runs to its end even if the connection is lost.
+"""
 _REMOVE_OLDER = f"""
 for folder in /opt/swarmpy/releases/*; do
     [ "$folder" = "$1" ] || grep -qaF "$folder/" {_SAVED} || rm -rf "$folder"
@@ -93,7 +103,10 @@ def upgrade(parsed: ParsedArgs) -> int:
 
 
 def _finish_earlier_run(run: Rollout, cluster: Cluster) -> set[str]:
-    """Keep or revert each daemon that a killed run has started. With --plan, return those nodes' IDs."""
+    """Finish the upgrades that an interrupted run left behind, by keeping or reverting each new daemon.
+
+    With --plan, change nothing, and return the IDs of those nodes.
+    """
     unfinished = set()
     for key, machine in run.machines.items():
         switched = _switched_to(machine)
@@ -105,7 +118,8 @@ def _finish_earlier_run(run: Rollout, cluster: Cluster) -> set[str]:
             unfinished.add(key)
             continue
         run.states[key] = "upgraded, but is not Ready"
-        if node.version == switched.version:  # its features may be in use by now, so there is no way back
+        # the cluster may already use its features, so it cannot be reverted
+        if node.version == switched.version:
             run.await_ready(node, run.timeout)
         else:
             _await_or_revert(run, node, switched.version, _start_time(run))
@@ -124,7 +138,7 @@ def _switched_to(machine: Machine) -> _Release | None:
 
 
 def _outdated(run: Rollout, cluster: Cluster, unfinished: set[str], choice: str) -> dict[Node, str]:
-    """Return the nodes to take, in order, each with what will be done to it."""
+    """Return the nodes to upgrade, in order, each with a description of its step."""
     nodes = order.in_order(cluster.nodes[key] for key in run.machines.keys() - unfinished)
     for node in nodes:
         if version_key(node.version) > version_key(__version__):
@@ -197,7 +211,8 @@ def _switch(run: Rollout, releases: dict[str, str], before: Cluster, node: Node)
     machine = run.machines[node.id]
     seconds = _start_time(run)
     run.hold_lock_through_restart(node)
-    with run.interrupts.deferred():  # or a manager would stay locked, and a broken daemon in place
+    # an interrupt here could leave a manager locked, or a broken daemon installed
+    with run.interrupts.deferred():
         machine.say("Restarting the daemon")
         run.states[node.id] = "restarting"
         words = ["bash", "-c", _SWITCH, "bash", releases[node.id], f"{2 * seconds:g}"]

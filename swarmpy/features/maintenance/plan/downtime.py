@@ -61,7 +61,7 @@ def _is_local(mount: Json) -> bool:
 
 
 def availability_for(cluster: Cluster, node: Node) -> str:
-    """Return the availability with which the leader empties the node for a reboot, but moves no volume."""
+    """Return the availability for a reboot: one that moves tasks off the node, but no volume."""
     others = (item for item in cluster.nodes.values() if item.id != node.id)
     if node.availability == "drain" or not any(item.availability == "active" for item in others):
         return node.availability

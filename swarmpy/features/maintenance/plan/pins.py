@@ -36,7 +36,10 @@ def from_report(text: str) -> Pins:
 
 
 def difference(name: str, theirs: Pins, ours: Pins) -> str:
-    """Return what the node would get, or "" if nothing. Raises Refusal if it would lose a security fix."""
+    """Describe what reinstalling would change on the node, or return "" if nothing would.
+
+    Raises Refusal if the node has a newer Python or OpenSSL, because a downgrade could remove a security fix.
+    """
     changes = []
     for package, version in ours.versions.items():
         installed = theirs.versions.get(package, version)
