@@ -22,15 +22,24 @@ logger = logging.getLogger(__name__)
 SETTING_FILE = f"{journal.DIRECTORY}/memory-guard"
 HISTORY_FILE = f"{journal.DIRECTORY}/memory-history"
 SAVE_INTERVAL = 600.0
-"""Seconds between saves of the history, by which a restarted daemon still knows a slow leak."""
+"""Seconds between saves of the memory history.
+
+The saved history lets a restarted daemon still recognize a slow leak.
+"""
 SETTLE_TIME = {Danger.IMMINENT: 2.0, Danger.EXHAUSTED: 0.3}
-"""Seconds after a kill in which its memory may come back, before the next one."""
+"""Seconds to wait after a kill before the next one, so that the killed task's memory can be freed."""
 BUILD_SETTLE_TIME = 5.0
-"""The same after a build, which the Engine has to stop, for as long as the node can wait."""
+"""Seconds to wait after ending a build, which the Engine needs time to stop.
+
+The wait ends early if the node cannot wait any longer.
+"""
 
 
 class MemoryGuard(AgentPart):
-    """Nothing is awaited between a reading and a kill."""
+    """Ends a build or kills a task when the node is about to run out of memory.
+
+    Nothing is awaited between a reading and the kill that follows from it.
+    """
 
     def __init__(self, agent: AgentContext, host: HostMemory) -> None:
         self._agent = agent
@@ -46,7 +55,10 @@ class MemoryGuard(AgentPart):
         self._build_ended_at = float("-inf")
 
     async def restore(self) -> None:
-        """Read the last setting, so that it also applies while there is no leader, and the history."""
+        """Read the saved setting and the memory history.
+
+        The setting is saved so that it also applies while there is no leader.
+        """
         disk = self._agent.disk
         with suppress(OSError):
             self._is_on = await disk.run_blocking(lambda: disk.read(SETTING_FILE)) == b"on"
@@ -124,8 +136,10 @@ class MemoryGuard(AgentPart):
         self._history = growth.with_sample(self._history, sample)
 
     def _has_adopted(self, reading: Reading, tasks: Mapping[str, int]) -> bool:
-        """Return whether a task is new to the samples but has long been running, as after the loss of the
-        journal. Its whole size would count as growth.
+        """Return whether a task is new to the samples, although it has been running for a long time.
+
+        That happens after the journal is lost, for example. The task's whole use would then count as growth,
+        so the caller clears the history.
         """
         last = self._history[-1]
         new = tasks.keys() - last.tasks.keys()

@@ -12,13 +12,16 @@ from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import template_view
 
 MIN_GROWTH = 16 * MIB
-"""A service whose tasks on the node have together grown by less is steady."""
+"""A service counts as growing only if its tasks on the node have together grown by at least this much."""
 MIN_CAUSE = 32 * MIB
-"""Less growth than this explains no shortage."""
+"""The suspected tasks must together have grown by at least this much to count as the cause of a shortage."""
 MIN_WRITER_GROWTH = 96 * MIB
-"""A steady database takes less for a while, as PostgreSQL takes 64 MiB to build an index."""
+"""A volume's only writer, such as a database, must have grown by more than this before it may be killed.
+
+A healthy database briefly takes smaller amounts. For example, PostgreSQL takes 64 MiB to build an index.
+"""
 STILL_GROWING = 2.0
-"""Seconds within which a volume's only writer must have grown."""
+"""A volume's only writer may be killed only if it has grown within this many seconds."""
 NEVER_KILL = -1000
 
 
@@ -59,7 +62,10 @@ def _written_paths(task: AssignedTask) -> list[str]:
 
 
 def choose(history: Sequence[Sample], tasks: Sequence[Candidate], danger: Danger, total: int) -> str | None:
-    """Return the ID of the task to kill, or None if none of `tasks` is the cause. `total` is the node's."""
+    """Return the ID of the task to kill, or None if none of `tasks` causes the shortage.
+
+    `total` is the node's memory in bytes.
+    """
     if not danger:
         return None
     killable = [task for task in tasks if _may_kill(task, history[-1])]
@@ -76,7 +82,7 @@ def choose(history: Sequence[Sample], tasks: Sequence[Candidate], danger: Danger
     if danger is Danger.EXHAUSTED:
         explained += by_writers
         suspects = suspects or writers
-    else:  # a database that fills its buffers may stop in time, and then nobody has to go
+    else:  # a database that is filling its buffers may stop in time, and then no task needs to be killed
         needed = max(needed, by_writers)
     if explained < needed:
         return None
@@ -90,9 +96,12 @@ def _may_kill(task: Candidate, sample: Sample) -> bool:
 def _slow_leaks(
     history: Sequence[Sample], tasks: Sequence[Candidate], grown: Mapping[str, int]
 ) -> dict[str, int]:
-    """Return each service's slow leak under its largest task, unless something has lately taken more.
+    """Return the bytes that each service has slowly leaked, under the ID of the service's largest task.
 
-    A slow leak takes little of the last memory, so without this the next task to start would be blamed.
+    A leak is left out if any task, or the rest of the node, has recently grown by more.
+
+    A slow leak takes only a little of the node's last free memory. Without this rule, the next task to start
+    would be blamed for the shortage.
     """
     last = history[-1]
     earlier = growth.before(history, growth.LEAK_TIME)
@@ -108,7 +117,10 @@ def _slow_leaks(
 
 
 def _growing(tasks: Sequence[Candidate], grown: Mapping[str, int]) -> list[Candidate]:
-    """Judge by service, because a leak may be spread over many replicas."""
+    """Return the tasks that have grown, and whose service has grown by at least `MIN_GROWTH` in total.
+
+    The threshold applies to the service, because a leak may be spread over many replicas.
+    """
     by_service: Counter[str] = Counter()
     for task in tasks:
         by_service[task.service_id] += grown[task.id]
@@ -116,7 +128,11 @@ def _growing(tasks: Sequence[Candidate], grown: Mapping[str, int]) -> list[Candi
 
 
 def _is_running_away(history: Sequence[Sample], task: Candidate, grown: Mapping[str, int]) -> bool:
-    """Return whether a writer still grows, and has taken more than what is no task, such as a snapshot."""
+    """Return whether a volume's only writer has grown enough to be blamed for the shortage.
+
+    It must still be growing, and must have grown by more than `MIN_WRITER_GROWTH`. It must also have grown by
+    more than everything outside the tasks together, such as the process that takes a snapshot.
+    """
     last = history[-1]
     by_others = last.use(OTHER) - growth.decline(history)[0].use(OTHER)
     still_grows = last.use(task.id) > growth.before(history, STILL_GROWING).use(task.id)
