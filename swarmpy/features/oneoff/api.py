@@ -55,13 +55,17 @@ class _Options(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
     no_volumes: bool = False
     hold: bool = False
     temporary: bool = False
-    """Whether the client has just prepared a temporary service. An earlier run's may be outdated."""
+    """Whether the client has just prepared a temporary service for this run.
+
+    Otherwise a temporary service is treated as not found, because one left by an earlier run may be outdated.
+    """
 
 
 class OneOffsApi:
     """Handlers for one-off tasks.
 
-    Each handler applies the check of exec to the task, which no route's `Target` could find yet.
+    Each handler checks the user's access to the task itself, as exec does. A route's `Target` cannot do that,
+    because the task does not exist yet when it is requested.
     """
 
     def __init__(self, context: ApiContext) -> None:

@@ -30,7 +30,10 @@ TIMEOUT = 60.0
 """Seconds to wait for the exit code after the output has ended."""
 FORWARDED = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 MAX_INTERRUPTS = 3
-"""How many SIGINTs or SIGTERMs remove the task. As PID 1, a command ignores those it does not handle."""
+"""After this many SIGINTs or SIGTERMs, the task is removed.
+
+This is needed because the command runs as PID 1, which ignores the signals that it has no handler for.
+"""
 
 
 def run(parsed: ParsedArgs) -> int:
@@ -89,7 +92,7 @@ def _streams(parsed: ParsedArgs) -> tuple[bool, bool]:
     if parsed.has("tty") and parsed.has("no-tty"):
         raise CommandError("--tty conflicts with --no-tty: use one of them")
     stdin = parsed.get_bool("interactive") if parsed.has("interactive") else not _is_in_background()
-    if sys.__stdin__ is None:  # it was closed, so a connection to the daemon may get its descriptor
+    if sys.__stdin__ is None:  # stdin was closed, so descriptor 0 may now be a connection to the daemon
         stdin = False
     terminal = stdin and os.isatty(STDIN) and os.isatty(STDOUT)
     if parsed.has("tty"):

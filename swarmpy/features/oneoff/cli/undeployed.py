@@ -94,9 +94,10 @@ def _deployed_keys(client: Client) -> dict[str, set[str]]:
 
 
 def _check_first_stack(stack: str, key: str, keys: set[str], stacks: dict[str, set[str]]) -> None:
-    """Refuse a new stack of a project that runs already. Raises CommandError.
+    """Refuse to start a new stack from a Compose file that another stack seems to run. Raises CommandError.
 
-    A misspelled name would otherwise start a second database, which stays, and may share the first's folder.
+    A misspelled stack name would otherwise start a second database. That database would stay after the run,
+    and might share the first one's folder.
     """
     others = [other for other, deployed in stacks.items() if deployed <= keys]
     if others and key in keys:
@@ -108,7 +109,10 @@ def _check_first_stack(stack: str, key: str, keys: set[str], stacks: dict[str, s
 
 
 def _keys_in_file(parsed: ParsedArgs) -> set[str]:
-    """Return the keys of all services. An error in the file is left to the load that knows the stack."""
+    """Return the keys of all services in the Compose file, or none if the file has an error.
+
+    The error is reported later, when the file is loaded for a known stack.
+    """
     flags = _flags(parsed, "")
     flags.values["profile"] = ["*"]
     with suppress(compose.ComposeError):

@@ -73,7 +73,7 @@ def _create(now: int, state: ClusterState, command: CreateOneOff) -> Admitted:
         raise AlreadyExists(f"task {command.id} already exists")
     task = build_task(now, state, command)
     service = state.services[task.source_id]
-    if name := shared_in(task.view).owner:  # the scheduler finds that one's node
+    if name := shared_in(task.view).owner:  # the scheduler places the task on that service's node
         owner = owner_for(state, task)
         if owner is None or owner.view.is_scaled_to_zero:
             raise FailedPrecondition(
@@ -121,7 +121,11 @@ def _advance(now: int, state: ClusterState, command: AdvanceOneOff) -> Admitted:
 
 
 def _start(now: int, state: ClusterState, task: Task) -> list[Change]:
-    """Take the volumes, and let the task run once it is alone on them. All may have changed during a pull."""
+    """Take the task's volumes, and let it run once no other task uses them.
+
+    The checks made at its creation are repeated, because anything may have changed while its image was
+    pulled.
+    """
     if (task.desired, task.status.state) != (TaskState.READY, TaskState.READY):
         return []
     service = references.service(state, task.source_id)

@@ -14,7 +14,10 @@ from swarmpy.state.cluster_state import ClusterState
 LEASE = 60 * SECOND
 """How long a task outlasts its client's last renewal."""
 HELD_LEASE = 3600 * SECOND
-"""How long a temporary service may wait for its dependencies. It has no task yet that could be renewed."""
+"""How long a temporary service may wait for its dependencies.
+
+This is long because the service has no task yet, so the client has no lease to renew.
+"""
 
 
 def has_work(state: ClusterState) -> bool:
@@ -27,7 +30,10 @@ def _temporary(state: ClusterState) -> list[Service]:
 
 
 def is_spent(state: ClusterState, service: Service, ending: str = "") -> bool:
-    """Return whether the service is temporary, and no one-off task but `ending` is made from it."""
+    """Return whether the service is temporary, and all its one-off tasks are being removed.
+
+    The task with the ID `ending` is not counted.
+    """
     own = (task for task in state.one_off_tasks() if task.source_id == service.id and task.id != ending)
     return service.view.is_temporary and all(task.desired == TaskState.REMOVE for task in own)
 
@@ -35,7 +41,10 @@ def is_spent(state: ClusterState, service: Service, ending: str = "") -> bool:
 def due(
     now: int, state: ClusterState, elected_at: int
 ) -> Iterator[AdvanceOneOff | ReleaseVolume | RemoveService]:
-    """Yield the commands that are due. No client can renew without a leader, so each term extends leases."""
+    """Yield the commands that remove expired tasks and temporary services, and release their volumes.
+
+    Clients cannot renew leases while there is no leader, so every lease restarts at `elected_at`.
+    """
     for task in state.one_off_tasks():
         if task.one_off is None or task.desired == TaskState.REMOVE:
             continue

@@ -16,14 +16,15 @@ from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
 NEVER = 2**63 - 1
-"""The expiry of a one-off task's holds, by which they are recognized. Time does not prove that a writer has
-stopped, so only cleanup.py ends them.
+"""The expiry time of a one-off task's volume holds. The value also identifies such holds.
+
+They never expire, because elapsed time does not prove that a writer has stopped. Only cleanup.py ends them.
 """
 WITHOUT = "or leave the volumes out with --no-volumes"
 
 
 def holds(state: ClusterState) -> list[tuple[str, Volume]]:
-    """Return the volumes that are held for one-off tasks, each after its task's ID."""
+    """Return (task ID, volume) for each volume that is held for a one-off task."""
     return [(one.hold.holder, one) for one in state.held_volumes() if one.hold and one.hold.until == NEVER]
 
 
@@ -45,8 +46,9 @@ def data_node(state: ClusterState, service: Service, task: Task) -> str:
 
 
 def last_node(state: ClusterState, service: Service, task: Task) -> str:
-    """Return the ID of the node where the slot may have left data that is on no record, or "". Such are
-    bind mounts, and the volumes of a task that never became healthy.
+    """Return the ID of the node where the slot may have left unrecorded data, or "".
+
+    The cluster has no record of data in bind mounts, or in the volumes of a task that never became healthy.
     """
     if not any(mount.source for mount in task.view.container.mounts):
         return ""
@@ -62,10 +64,13 @@ def last_node(state: ClusterState, service: Service, task: Task) -> str:
 
 
 def single_writer_names(state: ClusterState, service: Service, task: Task) -> list[str]:
-    """Return the volumes that the task must have to itself. A weak affinity lets a slot leave its data,
-    which does not make a second writer safe, so the volumes of one slot count under any affinity.
+    """Return the volumes that the task must have to itself.
 
-    A temporary service's file asks for it to run beside the others that mount its volumes, as a job does.
+    A volume that belongs to one slot counts under any affinity. A weak affinity lets the slot leave its data
+    behind, but does not make a second writer safe.
+
+    Without --hold, a temporary service does not claim the volumes that other services mount. Its Compose file
+    asks for it to run beside those services, as a job does.
     """
     names = exclusive_volumes(state, service, task)
     is_alone = has_one_replica(service) or isinstance(task.slot_key, str)
@@ -90,7 +95,8 @@ def check_available(state: ClusterState, service: Service, task: Task) -> None:
         return
     for name in single_writer_names(state, service, task):
         volume = state.volume_on(name, task.node_id)
-        if volume is not None and volume.hold is not None:  # its own, so newer tasks are waiting
+        # the hold is this task's, so newer tasks wait for it
+        if volume is not None and volume.hold is not None:
             continue
         own = [other for other in state.tasks_of(service.id) if other.slot_key == task.slot_key]
         for other in (*own, *tasks_using(state, name, task.node_id)):
@@ -122,8 +128,9 @@ def _activity(state: ClusterState, service: Service, task: Task, name: str) -> s
 
 
 def take(now: int, state: ClusterState, service: Service, task: Task) -> list[Change]:
-    """Hold the task's single-writer volumes. Record them as the slot's, so that the service follows what
-    the command writes even if it has never run.
+    """Return the changes that hold the task's single-writer volumes, and record its volumes as the slot's.
+
+    The record makes the service use the data that the command writes, even if the service has never run.
     """
     as_replica = replace(task, status=TaskStatus(state=TaskState.RUNNING), volumes_recorded=False)
     changed: dict[str, Volume] = {}
