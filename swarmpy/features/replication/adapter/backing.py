@@ -74,7 +74,10 @@ def advice() -> str:
 
 
 def would_be_synchronous(directory: Path) -> bool:
-    """Predict what `data_device` says of a file in the directory, without using a loop device."""
+    """Predict whether `data_device` would be synchronous for a file in the directory.
+
+    No loop device is used for the test.
+    """
     if not _is_kernel_suitable():
         return False
     with tempfile.TemporaryFile(dir=directory) as file, mmap.mmap(-1, _SECTOR_BYTES) as aligned_sector:
@@ -92,8 +95,9 @@ def would_be_synchronous(directory: Path) -> bool:
 def data_device(path: Path) -> Iterator[tuple[Path, bool]]:
     """Yield a loop device for the file, and whether each of its writes is durable once it has completed.
 
-    That takes direct I/O, without which it would wait for the disk after every page. The answer can be
-    trusted only on `SAFE_FILE_SYSTEMS`: Btrfs may complete a write before it has stored where the data is.
+    Durable writes need direct I/O, because the loop device would otherwise wait for the disk after every
+    page. The answer can be trusted only on `SAFE_FILE_SYSTEMS`: Btrfs may complete a write before it has
+    stored where the data is.
     """
     if _is_kernel_suitable() and attributes.change(path, attributes.SYNCHRONOUS, on=True):
         with loop_device(path, os.O_SYNC) as device:  # the flag covers requests to write zeroes

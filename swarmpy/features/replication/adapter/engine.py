@@ -1,4 +1,4 @@
-"""The Engine's volume that stands for a copy: its directory, and the plain files beside that."""
+"""Manages the Engine's volume that represents a copy: its directory, and the plain files beside it."""
 
 import json
 import secrets

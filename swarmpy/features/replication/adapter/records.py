@@ -24,7 +24,7 @@ class Record(msgspec.Struct, kw_only=True):
     """0 until the backing files are complete."""
     failed: bool = False
     directory: str = ""
-    """The directory of the Engine's volume, while that stands for this copy."""
+    """The directory of the Engine's volume, for as long as that volume represents this copy."""
     copied_out: bool = False
 
 
@@ -33,14 +33,14 @@ class Runtime(msgspec.Struct, kw_only=True):
 
     minor: int
     attached: bool = False
-    """Whether it has had its disk, so that being diskless means a failure."""
+    """Whether the DRBD resource has ever had its disk attached. If so, being diskless now means a failure."""
     ahead: bool = False
-    """What the metadata said when it was attached."""
+    """Whether the copy had taken writes without its peer, according to its metadata when it was attached."""
     synchronous: bool = False
     """Whether each write to its backing file is durable once it has completed."""
     link: Link | None = None
     size: int = 0
-    """What the mounted file system has been made or grown for."""
+    """The size in bytes for which the mounted file system was created or last grown."""
 
 
 class Files[T: (Record, Runtime)]:

@@ -42,12 +42,13 @@ MAX_OBSTACLES = 3
 
 
 def tasks_of(state: ClusterState, name: str) -> list[Task]:
-    """Return a task like the next of each service that uses the volume."""
+    """Return the task that each service which uses the volume would start next."""
     tasks = {
         service.id: new_task(state.at, state, service, 1, origin="volume")
         for service, _ in sharers(state.services).get(name, ())
     }
-    for record in state.volumes_named(name):  # a name from a template is known only by its users
+    # a templated volume name is found only through the volume's recorded users
+    for record in state.volumes_named(name):
         tasks |= {task.service_id: task for task in next_tasks(state, [name], record.node_id) if task.slot}
     return [tasks[key] for key in sorted(tasks)]
 
@@ -67,7 +68,8 @@ def companions(state: ClusterState, name: str) -> list[str]:
 def anchor(state: ClusterState, name: str) -> str:
     """Return the ID of the node that the volume's companions tie its primary to, or "".
 
-    A plain volume cannot follow, so it leads. Among replicated ones, the first by name does.
+    Companions are the other volumes that must be on the same node. A plain volume cannot move with the
+    primary, so it decides the node. Among replicated volumes, the first by name decides.
     """
     names = companions(state, name)
     plain = (current_copies(state, other) for other in names if not replicas.active(state, other))
@@ -226,8 +228,10 @@ def begin_switchover(it: Situation) -> Decision | None:
 
 
 def spared_tasks(state: ClusterState, volume: ReplicatedVolume) -> list[Task]:
-    """Return the tasks that a pause leaves on a primary whose copy has failed, from where they write to the
-    secondary. None stays if any task has to start, which it could not do there.
+    """Return the tasks that keep running on a primary whose copy has failed, because repairs are paused.
+
+    Their writes go to the secondary. If any task of the volume has to start, which is impossible on that
+    node, no task is spared.
     """
     if not pause.is_paused(state) or not volume.serving or volume.step or volume.copies[0].current:
         return []
@@ -282,7 +286,10 @@ def _needs_replacement(it: Situation, old: Replica | None) -> bool:
 
 
 def _could_follow(it: Situation, old: Replica) -> bool:
-    """Return whether the secondary can take over, or may once the companion that leads has left."""
+    """Return whether the secondary can take over, now or after a companion volume has moved.
+
+    The latter applies if the companion that decides the node is still on the primary's node.
+    """
     if anchor(it.state, it.volume.name) == it.volume.node_id:
         return _takes_tasks(it, it.node(old))
     return can_take_over(it, old)
@@ -291,7 +298,8 @@ def _could_follow(it: Situation, old: Replica) -> bool:
 def _moves_to_safety(it: Situation, old: Replica) -> bool:
     """Return whether a drain or a constraint sends an unsafe copy away, and a safe node can take it.
 
-    Only a user begins that, because the volume has one current copy until the new one has caught up.
+    This happens only after such an action by a user, because the volume has one current copy until the new
+    one has caught up.
     """
     node = it.node(old)
     if node is None or safety(node) is not Safety.UNSAFE or it.report(it.primary) is None:

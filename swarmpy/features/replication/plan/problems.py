@@ -121,7 +121,10 @@ def _size_problems(volume: ReplicatedVolume) -> Iterator[Problem]:
 
 
 def image_data(facts: Facts) -> Iterator[Problem]:
-    """Yield the services whose image's volumes alone keep a stack with replicated ones from failing over."""
+    """Yield the services that keep a stack from failing over, because of volumes that their image declares.
+
+    A stack is reported only if it has replicated volumes, and no other data ties it to a node.
+    """
     state = facts.state
     live = (volume for volume in state.replicated_volumes if volume.is_active)
     stacks = {stack_of(service) for one in live for service, _ in sharers(state.services).get(one.name, ())}
@@ -142,7 +145,7 @@ def image_data(facts: Facts) -> Iterator[Problem]:
 
 
 def _local_data(state: ClusterState, service: Service) -> list[data.Storage]:
-    """Return what a single replica waits for on its node."""
+    """Return the unreplicated data that ties a service with one replica to its node."""
     if service.view.is_job or not has_one_replica(service) or not protects_data(state, service):
         return []
     mounts = data.classify(state, new_task(state.at, state, service, 1, origin="volume"))
@@ -151,7 +154,7 @@ def _local_data(state: ClusterState, service: Service) -> list[data.Storage]:
 
 
 def risks(facts: Facts) -> Iterator[Problem]:
-    """Yield the volumes that travel in cleartext, are on unknown file systems, or need a plain one too."""
+    """Yield the volumes that are replicated in cleartext, or whose tasks also need a plain volume."""
     state = facts.state
     for volume in (item for item in state.replicated_volumes if item.is_active):
         nodes = [node for copy in volume.copies if (node := state.nodes.get(copy.node_id))]
