@@ -1,7 +1,7 @@
 """Decides what a node that is cut off from the cluster still offers to clients.
 
-Such a node cannot tell a partition from the death of the other nodes. It may be the last one that clients
-have, so it gives up only what it cannot serve.
+Such a node cannot tell a partition from the death of the other nodes. It may be the only node that clients
+can still reach, so it stops offering only what it cannot serve.
 """
 
 from collections.abc import Iterable, Set
@@ -48,7 +48,11 @@ def while_cut_off(
 
 
 def _serves_no_route(backends: Iterable[Backend], usable_tasks: Set[str]) -> bool:
-    """Redirects and maintenance pages do not count, or one from `www` would keep visitors on this node."""
+    """Return whether the node has routes to tasks, and none of them has a usable task.
+
+    Redirects and maintenance pages are ignored, although the proxy serves them without a task. Otherwise a
+    mere redirect from `www` would keep the node accepting visitors whom it cannot serve.
+    """
     proxied = [one for one in backends if not one.route.redirect and not one.route.maintenance]
     for backend in proxied:
         servers = backend.servers
