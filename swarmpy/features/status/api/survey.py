@@ -30,7 +30,10 @@ LEADERLESS_TIMEOUT = 0.3
 """Seconds for reading the state: in general, and when this manager knows of no leader."""
 HISTORY_TIMEOUT = 1.0
 MAX_TASKS_FOR_RISKS = 2000
-"""Risks visit every task, so those of a larger cluster are left to `doctor --cluster`."""
+"""The most tasks for which risks are computed, since that visits every task.
+
+In a larger cluster, only `doctor --cluster` reports risks.
+"""
 
 
 class Survey:
@@ -45,7 +48,10 @@ class Survey:
         self._transport = transport
         self._stack = request.query.get("stack", "")
         self._service: Service | None = None
-        """The service that ?stack= names, if no stack has that name. `_stack` is then the service's."""
+        """The service that ?stack= names, if no stack has that name.
+
+        `_stack` is then that service's stack.
+        """
         self._is_admin = restricted_user() is None
         self._view = context.local.view()
         self._metrics = context.local.metrics()

@@ -16,14 +16,21 @@ MARGIN = 10
 MAX_SITES = 10
 MAX_DETAILED = 4
 MAX_PROBLEMS = 8
-"""So that it stays one screen, later problems lose their details, and the rest are only counted."""
+"""These limits keep the output on one screen.
+
+Problems after the first `MAX_DETAILED` are shown without details, and those after `MAX_PROBLEMS` are only
+counted.
+"""
 _DETAILED = ("open", "unknown", "note")
 _SPELLED_OUT = ("cleartext", "route-bypass", "database-password", "health-check", "volume-failover")
 """The risks that are spelled out, once each, because they expose traffic or data, or hide a fault."""
 _ONLY_A_POINTER = re.compile(
     r"see (the causes with )?'[^']*'|run 'swarmpy doctor' on \S+|run '[^']*' to see why"
 )
-"""A fix that only says where to look, as the next command does."""
+"""Matches a fix that only says where to look.
+
+Such a fix is not shown, because the "Next" line says the same.
+"""
 
 
 def format_report(report: Json, stack: str, width: int) -> list[str]:

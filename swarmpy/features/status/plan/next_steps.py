@@ -11,7 +11,10 @@ from swarmpy.state.cluster_state import ClusterState
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A shell command. With a `node`, it runs on that machine. `admin` says that nobody else may run it."""
+    """A shell command to suggest.
+
+    If `node` is set, it must be run on that machine. If `admin` is set, only an admin may run it.
+    """
 
     command: str
     node: str = ""
