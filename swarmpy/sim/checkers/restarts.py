@@ -1,11 +1,14 @@
 """Invariants of restarts in place, from a model that knows only the tasks and what the Engines have started.
 
-- `no-restart`: no task is started twice, unless the only record of its restart was in a daemon that has died.
-  Then nothing tells that run's exit from the one before, so one crash goes uncounted.
-- `same-container`: a container that starts again is that of the slot's last run, apart from short trials, for
-  a later task with the same spec and with its own addresses, of a service that restarts in place.
-- `in-place`: such a task gets no new container if the last one has exited on its machine and could start.
-- `stays-put`: after a crash, it is placed on the same node if that has room and is in order.
+- `no-restart`: no task is started twice. The exception is a restart that only a daemon knew of, if that
+  daemon has died. Nothing then distinguishes the exit of that run from the previous exit, so one crash goes
+  uncounted.
+- `same-container`: a container is started again only for a later task of the same slot and spec, in a service
+  that restarts in place. It must be the container of the slot's last run, not counting short trials of a new
+  container, and it must get the new task's addresses.
+- `in-place`: such a task gets no new container if the last container has exited on the same machine, and
+  could start again.
+- `stays-put`: after a crash, such a task is placed on the same node, if that node is healthy and has room.
 """
 
 from collections.abc import Iterator
@@ -24,7 +27,7 @@ from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_RUNS = 5
-"""After this many short runs, a container may be given up."""
+"""After this many short runs, a container may be abandoned, and replaced by a new one."""
 SHORT_RUN = 60 * SECOND
 
 
@@ -39,7 +42,7 @@ class _Run:
 
 
 class RestartChecker(Checker):
-    """`tasks` has the last known version of every task, including deleted ones."""
+    """Checks restarts in place. `tasks` has the last known version of every task, including deleted ones."""
 
     def __init__(self, tasks: dict[str, Task]) -> None:
         self._tasks = tasks
@@ -125,7 +128,7 @@ class RestartChecker(Checker):
         return None if run.container.removed_by_hand else old
 
     def _may_give_up(self, old: Task, run: _Run) -> bool:
-        """Return whether the container may count as one that cannot start."""
+        """Return whether the container may be abandoned, as one that cannot start."""
         if is_trial(old):
             return True
         failures = sum(
@@ -142,7 +145,11 @@ class RestartChecker(Checker):
 
 
 def _may_be_forgotten(task: Task, run: _Run) -> bool:
-    """Return whether the leader never learned of a restart. The journal may have been lost too."""
+    """Return whether an earlier restart of the task may be unknown to the cluster.
+
+    That is so if the daemon died before the leader learned of the restart, since the daemon's journal may
+    have been lost too.
+    """
     is_reported = task.status.reuse is not None and task.status.reuse.since <= run.started_at
     return run.is_restart and run.daemon != run.machine.incarnation and not is_reported
 

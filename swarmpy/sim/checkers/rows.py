@@ -6,16 +6,19 @@ A volume has one row per line, such as `acme 17 migrated:3`: the stack, a number
 The scenario's invariants:
 
 - `exact-rows`: a command gives the rows that it promised, or changes nothing.
-- `way-back`: replaced rows have one way back. It works for a week and 10 releases, unless the user is
-  notified of its loss. After a later job, the undo of `service restore` may ask for its volumes' names.
-- `no-lost-row`: no other volume loses an acknowledged row, so no task starts without its data. Only a slot
-  of several replicas may leave its image's `VOLUME` behind, for another node after a fault.
+- `way-back`: when rows are replaced, exactly one undo command is printed. It works for a week and 10
+  releases, unless the user is notified that the data was lost. After a later job, the undo of
+  `service restore` may ask for its volumes' names.
+- `no-lost-row`: no other volume loses an acknowledged row, so no task starts without its data. There is one
+  exception: after a fault, a slot of a service with several replicas may move to another node, and leave its
+  image's `VOLUME` behind.
 - `one-folder`: all writers of a volume have the same copy.
 - `one-version`: two tasks of a single replica never write at once.
 - `whole`: a snapshot that is listed as complete has the rows of all of its stack's volumes.
-- `one-instant`: a stack never runs on half of a rollback.
+- `one-instant`: a stack never runs with only some of its volumes rolled back.
 - `migrated`: a deployment runs the migration that restored data lacks, and no image starts whose job failed.
-- `clone`: a clone runs the code of its time, and no job again. One that fails leaves no volume.
+- `clone`: a clone runs the code from the time of its data, and repeats no job. A failed clone leaves no
+  volume behind.
 - `own-rows`: nobody gets another stack's rows.
 - `not-stuck`: every operation ends, and succeeds if there is no fault.
 """
@@ -30,7 +33,7 @@ from swarmpy.sim.fakes.environment import Simulation
 DAY = 86400.0
 WEEK = 7 * DAY
 UNACKNOWLEDGED = b"unacknowledged"
-"""Ends a row that no client knows of."""
+"""The suffix of a row that was never acknowledged to a client, and so may be lost."""
 
 type Contents = Mapping[str, frozenset[bytes]]
 """By volume, each content that it may have."""
@@ -46,7 +49,10 @@ class Version:
 
 @dataclass(frozen=True, slots=True)
 class Replacement:
-    """An application has found other rows than it left. `since` is when it last saw the old ones."""
+    """Records that an application found other rows in a volume than it had left there.
+
+    `since` is when it last saw the old rows, and `at` when it found the new ones.
+    """
 
     volume: str
     old: bytes
@@ -57,7 +63,7 @@ class Replacement:
 
 @dataclass(slots=True)
 class WayBack:
-    """A command, and the rows that it promises to `user`."""
+    """A command that restores data, and the rows that `user` must get by running it."""
 
     command: str
     user: str
@@ -65,7 +71,10 @@ class WayBack:
     contents: Contents
     printed_at: float
     life: float = WEEK
-    """Seconds for which it must work. Later it may be refused, but never give other rows."""
+    """Seconds for which the command must work.
+
+    After that it may be refused, but must never restore other rows.
+    """
     source: str = field(default="", compare=False)
 
     def __str__(self) -> str:
@@ -96,9 +105,9 @@ class Ledger:
         self._sim = sim
         self.skipped = 0.0
         self.clones: dict[str, str] = {}
-        """By stack, the one whose rows it may have too."""
+        """For each stack that is a clone, its source stack, whose rows the clone may also have."""
         self.abandoned: set[str] = set()
-        """The volumes that a slot has left behind. Nothing is promised of them any more."""
+        """The volumes that a slot has left behind on another node. Their rows are no longer checked."""
         self._versions: dict[str, list[Version]] = defaultdict(lambda: [Version(-math.inf, b"")])
         self._replacements: list[Replacement] = []
 
@@ -128,7 +137,7 @@ class Ledger:
         self._versions[volume].append(Version(self.now, self.content(volume) + row + b"\n"))
 
     def lacking(self, volumes: Iterable[str], stored: Set[bytes], start: float, end: float) -> list[str]:
-        """Return the volumes of which `stored` has no content from between these times."""
+        """Return the volumes of which `stored` lacks every version from between `start` and `end`."""
         kept = (one for one in volumes if one not in self.abandoned)
         return [one for one in kept if stored.isdisjoint(self.between(one, start, end))]
 

@@ -1,6 +1,7 @@
-"""The loss of any one machine takes neither a volume together with its built-in snapshot, nor the manifests.
+"""Checks that the built-in snapshots survive the loss of any one machine.
 
-The files on the machines' disks decide, not the cluster's records of them.
+No such loss may take both a volume and its snapshot, or all copies of the manifests. The check reads the
+files on the machines' disks, and not the cluster's records of them.
 """
 
 from collections import defaultdict
@@ -23,7 +24,11 @@ class SnapshotChecker(Checker):
         """By restic ID, the names of the machines that have had the file."""
 
     def _needed(self, state: ClusterState) -> Iterator[tuple[str, str, str]]:
-        """Yield the directory and restic ID of each, and the ID of the node with its volume or ""."""
+        """Yield (directory, restic ID, node ID) for each snapshot that must survive.
+
+        These are the newest manifest, with the node ID "", and the last good snapshot of each volume in use,
+        with its volume's node.
+        """
         if (last := latest_stored(state)) is None or last.restic_id not in self._sim.restic.on_nodes:
             return
         yield "", last.restic_id, ""
@@ -43,7 +48,10 @@ class SnapshotChecker(Checker):
         return self.check_state(transition.new)
 
     def check_state(self, state: ClusterState) -> Iterator[CheckFailure]:
-        """Check that only a fault ever leaves a file on fewer than two machines, wherever its volume goes."""
+        """Check that each needed snapshot stays on two machines, unless a fault destroys a copy.
+
+        This must hold even when the snapshot's volume moves to another node.
+        """
         files = self._files()
         for directory, key, _ in self._needed(state):
             present = {machine.name for machine, names in files if key in names}
@@ -56,8 +64,10 @@ class SnapshotChecker(Checker):
                 yield "snapshot-kept-twice", f"{key[:8]} of /{directory} was erased from {sorted(erased)}"
 
     def _is_superseded(self, key: str) -> bool:
-        """Return whether a later one was stored, perhaps from another node. The leader may have been lost
-        before it recorded that, or the state be a restored one.
+        """Return whether a later snapshot of the same kind was stored, perhaps from another node.
+
+        The cluster state may not know of it: the leader may have died before recording it, or the state may
+        come from a backup.
         """
         stored = self._sim.restic.on_nodes
         later = list(stored.values())[list(stored).index(key) + 1 :]
@@ -65,7 +75,7 @@ class SnapshotChecker(Checker):
         return any((one.tags[1], one.values("volume")) == kind for one in later)
 
     def check_converged(self, state: ClusterState, _exempt: frozenset[str]) -> Iterator[CheckFailure]:
-        """Check that the cluster has made up for the faults."""
+        """Check that the cluster has replaced the copies of snapshots that faults destroyed."""
         up = {node.id for node in state.nodes if is_reachable(node)}
         files = self._files()
         for directory, key, home in self._needed(state):

@@ -146,8 +146,10 @@ def _check_placement(task: Task, node: Node) -> Iterator[CheckFailure]:
 
 
 def check_convergence(state: ClusterState, exempt: Collection[str] = ()) -> Iterator[CheckFailure]:
-    """Check the steady state of nodes and services. `exempt` holds the IDs of services that cannot
-    converge. A start that fails its health check is allowed longer than a run waits.
+    """Check the steady state of nodes and services. `exempt` holds the IDs of services that cannot converge.
+
+    A service with a starting task that fails its health check is skipped too, because the cluster gives such
+    a task more time than the simulation waits.
     """
     hung = {task.service_id for task in state.unhealthy_tasks() if task.status.state is TaskState.STARTING}
     for node in state.nodes:

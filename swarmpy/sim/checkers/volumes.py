@@ -87,7 +87,10 @@ class VolumeChecker:
                     )
 
     def on_restore(self) -> None:
-        """Excuse the remote volumes' writers, of which the backup may not know."""
+        """Exempt the running writers of remote volumes from `single-writer`.
+
+        The cluster is restored from a backup, which may not know of them.
+        """
         self._forgotten.update(one.container.id for one in self._writers())
 
     def write_rows(self, state: ClusterState) -> None:

@@ -33,7 +33,7 @@ class SimExchange:
             raise VolumeError("the node's disk has no room for it")
 
     async def identity(self, volume: LocalVolume) -> int:
-        """Return how often the volume's content was exchanged."""
+        """Return how often the volume's content was exchanged, which serves as its identity."""
         return self.storage.exchanges.get(volume.name, 0)
 
     async def put_back(self, volume: LocalVolume, suffix: str) -> None:
@@ -45,7 +45,7 @@ class SimExchange:
         self.storage.exchanges[volume.name] = await self.identity(volume) + 1
 
     async def set_aside(self, volume: LocalVolume, suffix: str) -> None:
-        """Make a copy or a volume of the replaced content."""
+        """Keep the replaced content: as a numbered copy if `suffix` is a number, or else as a volume."""
         await asyncio.sleep(LATENCY)
         if (content := self.copies.pop(self.live.directory(volume, copy=True), None)) is None:
             return

@@ -13,7 +13,7 @@ from swarmpy.ports import ObservedContainer
 
 
 class Application(Protocol):
-    """The program in an image's containers, where its answers depend on what else happens."""
+    """The simulated program in an image's containers, for images whose answers depend on other events."""
 
     def start(self, container: Container) -> float:
         """Return the seconds until a container that has just started listens."""
@@ -46,7 +46,7 @@ class Behaviour:
     """Whether the image's registry is reachable."""
     startable: bool = True
     leaves_lock: bool = False
-    """Whether it exits at once if its container has run before, as over a stale PID file."""
+    """Whether it exits at once in a container that has run before, as if it found a stale PID file."""
     listen_delay: tuple[float, float] | None = (0.0, 0.0)
     """Range of seconds from start until it listens, or None if it never does."""
     volumes: tuple[str, ...] = ()
@@ -117,7 +117,7 @@ class Container:
     health: str = ""
     health_log: str = ""
     passed_early: bool = False
-    """Whether its check has passed in a run that was not the Engine's."""
+    """Whether its health check has passed when the agent ran it, ahead of the Engine's own check."""
     started_at: int = 0
     finished_at: int = 0
     ports: tuple[tuple[str, int, int], ...] = ()
@@ -129,7 +129,7 @@ class Container:
     """The names of the volumes that the Engine created for it, by path."""
     exposed_ports: tuple[int, ...] = ()
     connections: int = 0
-    """How many it has accepted from outside, where a scenario counts them."""
+    """The number of connections that it has accepted from outside, in the scenarios that count them."""
     start_time: float = 0.0
     """Virtual time at which it started."""
     listens_at: float = math.inf

@@ -43,7 +43,7 @@ class ContainerNetworking(Protocol):
 
 @dataclass(slots=True)
 class Exec:
-    """An exec instance, which only the incarnation of the daemon that created it knows."""
+    """An exec instance. A restarted daemon no longer knows it, which `incarnation` detects."""
 
     container_id: str
     command: tuple[str, ...]

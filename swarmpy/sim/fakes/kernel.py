@@ -235,7 +235,7 @@ class SimConnections:
     """Simulated `ports.Connections`. Simulated containers keep no connection open."""
 
     async def abort(self, sandbox: str, addresses: Collection[str]) -> int:
-        """Return 0."""
+        """Abort nothing, because there are no connections. Return 0, the number of aborted connections."""
         return 0
 
 

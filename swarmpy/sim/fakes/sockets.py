@@ -44,7 +44,7 @@ class SimSockets:
         }
 
     async def count_listeners(self, pid: int) -> int | None:
-        """Count each port that has a delay of its own, and all others as one."""
+        """Count a container's listeners: one for each port with its own listen delay, one for all others."""
         await asyncio.sleep(POLL_LATENCY[0])
         for container in self.daemon.all_containers:
             if container.state == "running" and container.pid == pid:
@@ -53,7 +53,10 @@ class SimSockets:
         return None
 
     async def is_server(self, pid: int, *, shares_network: bool) -> bool:
-        """Every simulated container has its own listeners."""
+        """Return whether the container listens.
+
+        `shares_network` is ignored, because every simulated container has its own listeners.
+        """
         del shares_network
         return bool(await self.count_listeners(pid))
 

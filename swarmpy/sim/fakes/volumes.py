@@ -51,12 +51,15 @@ class VolumeStorage:
     options: dict[str, dict[str, str]] = field(default_factory=dict)
     marks: dict[str, Mark] = field(default_factory=dict)
     hostnames: dict[str, tuple[Record, ...]] = field(default_factory=dict)
-    """By volume or bind source. Unlike on a real node, they stay behind in a move."""
+    """The stored hostnames, by volume or bind source.
+
+    Unlike on a real node, they do not move with a volume.
+    """
     folders: dict[str, bytes] = field(default_factory=dict)
     """The content of bind sources, by path."""
     staging: list[_Staging] = field(default_factory=list)
     exchanges: dict[str, int] = field(default_factory=dict)
-    """How often a checkpoint has been put back."""
+    """By volume, how often a checkpoint has been restored into it."""
     holds: dict[str, CopyRecord] = field(default_factory=dict)
     """The records of the local copies."""
     free_bytes: int = 1 << 40
@@ -196,7 +199,7 @@ class SimVolumes:
         return len(self._storage.disk_of(volume.name)[volume.name])
 
     async def copies_size(self, _volume: LocalVolume) -> int:
-        """Return 0."""
+        """Return 0: simulated copies take no space."""
         return 0
 
     async def is_empty(self, volume: LocalVolume) -> bool:

@@ -38,7 +38,10 @@ def _stack(image: str) -> stacks.Stack:
 
 
 class BackendScenario(LeaderFaultScenario):
-    """Rounds of one release, whose leader dies. A good or slow one must stay, and a bad one be undone."""
+    """Rounds of one release, during which the leader dies.
+
+    A good or slow release must stay, and a bad one must be rolled back.
+    """
 
     NAME, ROUNDS = "backends", 3
     FAULTS = ("kill-leader",)

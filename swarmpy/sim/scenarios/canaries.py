@@ -71,7 +71,7 @@ class CanaryScenario(LeaderFaultScenario):
         self._user_aborted = True
 
     async def _inject_fault(self, *, abort: bool) -> None:
-        """Strike while the tasks start, in a step, as one ends, or just after a user's abort."""
+        """Inject a fault as the tasks start, during a step, at its end, or just after a user's abort."""
         await asyncio.sleep(self._rng.choice((0.02, 1.0, 4.0, 7.0, 14.0)) * self._rng.uniform(0.8, 1.2))
         if abort:
             await self._attempt(self._abort)

@@ -29,7 +29,7 @@ from swarmpy.state.cluster_state import ClusterState
 SERVICE, VOLUMES = "web", ("data", "files")
 GOOD, NEVER_READY, FAILS_LATER = "app", "misconfigured", "fleeting"
 PHASES = ("copying", "ready", "trial", "restoring", "restoring")
-"""Where a fault strikes."""
+"""The phases in which a fault may be injected. "restoring" is listed twice, so it is drawn more often."""
 
 
 class CheckpointScenario(LeaderFaultScenario):
@@ -42,7 +42,7 @@ class CheckpointScenario(LeaderFaultScenario):
         self._home: SimMachine | None = None
         self._acknowledged: set[bytes] = set()
         self._sacrificed: set[bytes] = set()
-        """The tags of the failed versions whose rows the operator has chosen to do without."""
+        """The tags of the failed versions whose rows the operator has given up with a restore."""
         self._is_direct = False
         """Whether the client uses the task's own address, and so reaches a task that is not ready."""
         self._failure_action = self._rng.choice(("", "rollback"))
@@ -141,7 +141,11 @@ class CheckpointScenario(LeaderFaultScenario):
             yield f"no good version serves, and the checkpoint is {self._phase()}"
 
     async def _round(self, version: int) -> None:
-        """The first round has neither a fault nor a direct client, so it must undo itself."""
+        """Deploy one new image, inject a fault, and check that no acknowledged row is lost.
+
+        The first round has neither a fault nor a direct client, so the cluster must restore the data
+        automatically.
+        """
         is_first = version == 1
         name = NEVER_READY if is_first else self._rng.choice((GOOD, FAILS_LATER, NEVER_READY, NEVER_READY))
         self._is_direct = not is_first and self._rng.random() < 0.4
@@ -163,13 +167,15 @@ class CheckpointScenario(LeaderFaultScenario):
 
     async def _restore_by_hand(self, version: int) -> None:
         self._sacrificed.add(b"%d" % version)
-        if version % 2:  # the copy is then overwritten if it is stored, and the restore reads the snapshot
+        # The snapshot overwrites the checkpoint's local copy once that is stored, so the restore must read
+        # from the repository.
+        if version % 2:
             await self._attempt(self._snapshot)
             await asyncio.sleep(5)
         await self._attempt(self._restore)
         await self._strike_during("restoring")
         await self._wait_for(self._undecided)
-        if self._phase() in ("kept", "trial"):  # the fault has ended it before any data changed
+        if self._phase() in ("kept", "trial"):  # the fault ended the restore before any data changed
             await self._attempt(self._restore)
 
     async def main(self) -> None:

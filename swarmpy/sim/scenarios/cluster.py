@@ -66,7 +66,10 @@ SHORT_LOG_RATE = 0.25
 CONVERGENCE_TIMEOUT = 90.0
 """Virtual seconds after the last fault within which the cluster must converge."""
 UNHEALTHY_START_TIMEOUT = 900.0
-"""The same while a new task fails its health check. A rollback waits 2 minutes for each slot, a drain 5."""
+"""Like `CONVERGENCE_TIMEOUT`, but while a new task fails its health check.
+
+A rollback then waits 2 minutes for each slot, and a drain 5 minutes.
+"""
 FEATURE_SHORTCUTS: list[Patch] = [
     (execution, "MAX_STEPS", 1),  # a release of two services then takes two Raft log entries
     (backup_file, "write", lambda *_: b""),  # scrypt would take longer than the rest of the run

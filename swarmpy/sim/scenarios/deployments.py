@@ -27,7 +27,8 @@ def _is_good(image: str) -> bool:
 class DeploymentScenario(LeaderFaultScenario):
     """Rounds of one new version, perhaps with a drain, a scale or another version during its update.
 
-    No proxy may have a task that does not answer, and a task of a good version must always be able to serve.
+    No proxy may send requests to a task that does not answer, and a task of a good version must always be
+    able to serve.
     """
 
     NAME, ROUNDS = "deployments", 5

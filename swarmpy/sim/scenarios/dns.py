@@ -16,7 +16,7 @@ from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
 from swarmpy.state.cluster_state import ClusterState
 
 FOREIGN = {"edge.example.test": frozenset[str](), "shared.example.test": frozenset({"198.51.100.1"})}
-"""The listed names, and the addresses that somebody else has given them."""
+"""The DNS names that the cluster manages, each with the addresses that somebody else has added to it."""
 
 
 class DnsScenario(LeaderFaultScenario):

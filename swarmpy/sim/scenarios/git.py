@@ -60,7 +60,7 @@ class GitScenario(LeaderFaultScenario):
         git.is_reachable = True
 
     async def _inject_fault(self) -> None:
-        """Strike during a poll, a checkout or a release."""
+        """Inject a fault during a poll, a checkout or a release."""
         await asyncio.sleep(self._rng.uniform(0.0, 16.0))
         await self._strike()
 

@@ -1,4 +1,4 @@
-"""The base of scenarios that run in rounds, each of one long operation whose leader dies."""
+"""The base of scenarios that run in rounds. In each round, the leader dies during one long operation."""
 
 import asyncio
 import json

@@ -40,11 +40,15 @@ FAULT_DELAYS = (0.02, 0.2, 0.6, 1.2, 2.0, 4.0)
 """Seconds from the start of a command to its fault, give or take a half."""
 WRITE_INTERVAL = 1.0
 SHORTCUTS: list[Patch] = [(backup_file, "write", lambda *_: b""), (doctor, "TIME_SLICE", math.inf)]
-"""scrypt is slow, and nobody restores the cluster's state. A slice of real time would vary between runs."""
+"""Patches for speed and determinism.
+
+The backup file is not written, because scrypt is slow and this scenario never restores the cluster state. The
+doctor does not yield, because a slice of real time would vary between runs.
+"""
 
 
 class OwnerScenario(OperatedScenario):
-    """One step of a user at a time. After each, the cluster must come to rest."""
+    """Runs the users' steps one at a time. After each step, the cluster must settle."""
 
     def __init__(
         self,
@@ -193,7 +197,7 @@ def run_owner(
     faults: Sequence[str] | None,
     sink: Callable[[str], None] | None,
 ) -> Outcome:
-    """Run a seed. What is None follows from it."""
+    """Run a seed. The arguments that are None are chosen by the seed."""
     shape = SHAPES[seed % len(SHAPES)]
     scenario = OwnerScenario(
         seed,

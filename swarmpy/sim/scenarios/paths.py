@@ -21,7 +21,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 BROKEN = ("overlay-blocked", "database-blocked", "cut-from-database", "leader-cut-from-database")
 HARMLESS = ("lossy", "stalled", "cut-off")
-"""Faults that must lead to no verdict, neither while they last nor as they end."""
+"""Faults that must not make a path count as broken, neither while they last nor as they end."""
 LOSS = 0.3
 STEERING_TIME = 25.0
 """Virtual seconds within which requests must succeed. A floating address needs another five to move."""

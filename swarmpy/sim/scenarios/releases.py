@@ -21,7 +21,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 STACK = "shop"
 SERVICES = MAX_STEPS + 6
-"""More than one Raft log entry takes. Only the first and the last have tasks."""
+"""More services than one Raft log entry can update. Only the first and the last service have tasks."""
 _LABELS = {NAMESPACE_LABEL: STACK}
 
 
@@ -77,7 +77,7 @@ class ReleaseScenario(LeaderFaultScenario):
         return history.releases_of(self._state, STACK)
 
     async def _inject_fault(self) -> None:
-        """Strike as the release is committed, between its entries, or while its tasks are replaced."""
+        """Inject a fault as the release is committed, between its log entries, or during its task updates."""
         await asyncio.sleep(
             self._rng.choice((0.005, 0.02, 0.05, 0.1, 2.0, 61.0)) * self._rng.uniform(0.5, 1.5)
         )

@@ -5,8 +5,9 @@ one or two faults: containers crash or deadlock, paths break, and machines or da
 two visitors a second come through a load balancer that checks the nodes' health path. A visit fails after
 10 s.
 
-That runs with repairs on, and then with repairs paused and path verdicts ignored. The second run is left out
-if the first lost too few visits to be worse than any other.
+The seed runs first with repairs on, and then with repairs paused and path verdicts ignored. The second run is
+skipped if the first lost no more visits than `TOLERANCE` allows, since it then passes whatever the second
+would lose.
 """
 
 import asyncio
@@ -39,7 +40,7 @@ SERVICE_FAULTS = ("crash", "outage", "deadlock", "deadlock-all")
 MACHINE_FAULTS = ("overlay-blocked", "cut-pair", "cut-off", "kill", "power-cut", "blackout")
 FAULTS = SERVICE_FAULTS + MACHINE_FAULTS
 FREQUENT_FAULTS = ("crash", "outage", "outage", "overlay-blocked", "overlay-blocked")
-"""Drawn more often, because a repair can misread them in the most ways."""
+"""These faults are drawn more often, because an automatic repair has the most ways to misjudge them."""
 VISITS, VISIT_INTERVAL = 600, 0.5
 CLIENT_TIMEOUT = 10.0
 """Seconds after which a visitor gives up."""
@@ -50,7 +51,10 @@ QUIET_TIME = 20.0
 
 
 def run_repairs(seed: int, **options: Any) -> Outcome:
-    """Run a seed with and without repairs. The outcome is that of the first, unless only the second broke."""
+    """Run a seed with repairs and, if many visits fail, again without repairs.
+
+    Return the first run's outcome, unless only the second run has violated an invariant.
+    """
     repaired = RepairScenario(seed, is_paused=False, **options)
     outcome = repaired.run()
     outcome.features["failed visits"] = repaired.failed
@@ -124,7 +128,10 @@ class RepairScenario(LeaderFaultScenario):
                 await asyncio.sleep(one.program.start_time)
 
     async def _set_pause(self, control: ControlPlane, _state: ClusterState) -> None:
-        """Write as many log entries in both runs, so that they stay alike until a repair acts."""
+        """Pause repairs if this run is the one without them.
+
+        Both runs write the same number of Raft log entries, so that they stay alike until a repair acts.
+        """
         await control.submit(PauseRepairs(duration=HOUR))
         await control.submit(PauseRepairs(duration=HOUR if self._is_paused else 0))
 

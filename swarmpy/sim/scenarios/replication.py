@@ -212,7 +212,7 @@ class ReplicationScenario(OperatedScenario):
         drbd = asyncio.create_task(self.drbd.run())
         sim.heal()
         await self._wait_for(self._missing_nodes)
-        self._backup = self._state  # one that knows no volume
+        self._backup = self._state  # a backup from before any volume existed
         await self.settle()
         await self.run_rounds()
         drbd.cancel()

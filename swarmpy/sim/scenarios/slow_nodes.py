@@ -38,7 +38,8 @@ RECONNECT_LIMIT = 3.0
 class SlowNodeScenario(LeaderFaultScenario):
     """Checks that the cluster makes no fault larger, and that the healthy nodes do not wait for the sick one.
 
-    With one manager, a cut looks to it like the death of all workers, so it is only slowed down.
+    With a single manager, the "cut-off" fault stalls the process instead, because to that manager a partition
+    would look like the death of all workers.
     """
 
     NAME, ROUNDS = "slow-nodes", 2 * len(SICKNESSES)
@@ -82,7 +83,7 @@ class SlowNodeScenario(LeaderFaultScenario):
         return partial(sim.loop.resume, machine.process)
 
     def _delay_raft(self, machine: SimMachine) -> Undo:
-        """Slow down the disk, for which the Raft driver waits while the dispatcher goes on answering."""
+        """Slow down the disk, so that the Raft driver waits while the dispatcher keeps answering."""
         machine.storage.latency = (13.0, 14.9)
 
         def undo() -> None:

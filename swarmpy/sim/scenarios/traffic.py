@@ -14,7 +14,7 @@ from swarmpy.streams.task_group import TaskGroup
 
 SERVICE, HOST = "web", "shop.test"
 GOOD, ERRORS, HANGS = "app", "app-500", "app-hangs"
-"""All of them serve the first page, and so become ready. They differ on the second."""
+"""The images. All of them serve "/", and so become ready. They differ in how they answer "/second"."""
 CLIENT_TIMEOUT, LONG_POLL = 2.0, 25.0
 LONG_POLLERS = 5
 

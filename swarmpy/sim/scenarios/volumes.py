@@ -125,7 +125,8 @@ class VolumeScenario(OperatedScenario):
         sim = self.sim
         sim.heal()
         await self._wait_for(self._missing_nodes)
-        # The first backup knows only the image's volume, whose random name nothing else could tell.
+        # The first backup contains only the image's anonymous volume, whose random name a restored cluster
+        # could not find in any other way.
         await self._attempt(partial(self._operator.deploy, application="postgis"))
         await self._wait_for(self._missing_image_volume)
         self._backup = self._state

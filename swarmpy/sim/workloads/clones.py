@@ -1,4 +1,4 @@
-"""The owner's clones: made from the present or from a snapshot, deployed to, overwritten and taken back."""
+"""The owner's work with clones: cloning the present or a snapshot, deploying, overwriting, and undoing."""
 
 import math
 import re
@@ -9,7 +9,7 @@ from swarmpy.sim.workloads.owner import OWNER, SNAPSHOT_ID, Owner
 from swarmpy.sim.workloads.shops import Code, Shop
 
 CLONE = "trial"
-"""The name of the clone, which the deployer has too."""
+"""The name of the clone. The deployer may deploy a stack of this name too."""
 _WAY_BACK = re.compile(rf"swarmpy stack rollback --data --(?:to \d+|at \w+) {CLONE}")
 
 
@@ -27,11 +27,12 @@ class CloningOwner(Owner):
     """An owner who also rehearses a release on a clone."""
 
     async def rehearse(self) -> None:
-        """Go through a clone's life. The source must notice none of it."""
+        """Create a clone, deploy to it, overwrite it and undo that. The source stack must not be affected."""
         shop = self._rng.choice(self.shops)
         clone = replace(shop, name=CLONE)
         self._ledger.clones[clone.name] = shop.name
-        pinned = " managers" if shop.folders else ""  # the clone inherits the constraints for them
+        # the clone inherits the constraints that pin those folders
+        pinned = " managers" if shop.folders else ""
         await self._cluster.run_cli(OWNER, f"swarmpy grant add {CLONE} host={CLONE}.test{pinned}")
         await self._release_once(shop, {}, may_disturb=False)
         past = await self._note_past(shop)
@@ -75,7 +76,10 @@ class CloningOwner(Owner):
     async def _copy(
         self, shop: Shop, clone: Shop, flags: str, past: _Past | None, *, may_disturb: bool = True
     ) -> tuple[str, Contents]:
-        """Run `stack clone`, perhaps under a fault. Return the way back that it printed, and its promise."""
+        """Run `stack clone`, perhaps under a fault.
+
+        Return the undo command that it printed, and the contents which that command must restore.
+        """
         ledger = self._ledger
         start = ledger.now
         command = (

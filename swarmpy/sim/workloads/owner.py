@@ -1,4 +1,4 @@
-"""An owner and a deployer, who look after their stacks' data with the CLI and run the commands it prints."""
+"""Simulates an owner and a deployer, who manage their data with the CLI and run the commands it prints."""
 
 import asyncio
 import math
@@ -27,7 +27,7 @@ from swarmpy.sim.workloads.shops import (
 
 OWNER, DEPLOYER = "root", "dana"
 LOOKALIKE = "acme_prod"
-"""A stack of the owner whose volumes' names fit the deployer's stack too."""
+"""A stack of the owner whose volume names could also belong to the deployer's stack, acme."""
 RECEIVER = "json://owner.test"
 FAULT_RATE = 0.4
 """The share of commands during which a fault strikes."""
@@ -38,7 +38,7 @@ CLOCK_ERROR = 2.5
 """Seconds by which a time that the cluster shows may be off: its clocks are skewed, and it rounds."""
 _IMPORTED = b" imported"
 _COMMITS: tuple[dict[str, str], ...] = ({}, {}, {"job": BAD_JOB}, {"job": BAD_JOB}, {"web": BAD_WEB})
-"""The images that are broken in a commit."""
+"""The kinds of commit to draw from, each given as the images that are broken in it."""
 _ROLLBACK = re.compile(r"swarmpy stack rollback --data (?:--to \d+|--at \w+)(?: acme\w*)+")
 _RETURN = re.compile(r"swarmpy (?:stack rollback --data|service restore) ")
 _UNDO_OF_RETURN = re.compile(r"For the data of .*, from before that:\n +(swarmpy .*)")
@@ -87,9 +87,12 @@ class _Releases:
 
     code: Code = field(default_factory=Code)
     undo: WayBack | None = None
-    """What a plain `rollback --data` must give, or None if the manual leaves that open."""
+    """The rows that a plain `rollback --data` must restore, or None if the manual does not specify them."""
     returned: WayBack | None = None
-    """What the undo of the last return must give, or None if a fault has left open which one that is."""
+    """The rows that the undo of the last `rollback --data` or `service restore` must restore.
+
+    None if, after a fault, it is unknown which command was the last to take effect.
+    """
     is_failing: bool = False
     deployed_at: float = math.inf
     """Since when the stack has had all its volumes."""
@@ -120,7 +123,10 @@ class Owner:
         self._releases = {shop.name: _Releases() for shop in self.shops}
         self._ways_back: list[WayBack] = []
         self._service_undos: dict[str, int] = {}
-        """The commands that undo a `service restore`, each with the number of container starts by then."""
+        """The commands that undo a `service restore`.
+
+        Each has the number of containers that had started when it was printed.
+        """
         self._version = 1
         self._held: set[str] = set()
         """The web images that wait for a job that always fails."""
@@ -140,7 +146,10 @@ class Owner:
         self._steps = [step for step, weight in steps.items() for _ in range(weight)]
 
     async def begin(self) -> None:
-        """Deploy the stacks. The owner's is older than the deployer, and may begin with imported data."""
+        """Deploy both stacks.
+
+        The owner's stack is deployed before the deployer's user exists, and may begin with imported data.
+        """
         run = self._cluster.run_cli
         delegated, own = self.shops
         await run(OWNER, f"swarmpy notify add {RECEIVER}")
@@ -152,7 +161,7 @@ class Owner:
         deploying = asyncio.create_task(self._deploy(own))
         await asyncio.sleep(1)
         await self._cluster.create_deployer()
-        if binds:  # a clone lets it read them
+        if binds:  # cloning needs this grant, because a clone lets the deployer read those folders
             await run(OWNER, f"swarmpy user update --grant-add exec {DEPLOYER}")
         await asyncio.gather(deploying, self._deploy(delegated))
         await self._cluster.settle()
@@ -162,7 +171,7 @@ class Owner:
         await run(OWNER, "swarmpy snapshot create")
 
     async def step(self) -> None:
-        """Do something to a stack, mostly to the same one, so that its steps meet."""
+        """Do one random step on a stack. Mostly the same stack is chosen, so that its steps interact."""
         shop = self._rng.choice(self.shops)
         if self._favourite in self.shops and self._rng.random() < 0.6:
             shop = self._favourite
@@ -171,7 +180,7 @@ class Owner:
             await self._check_snapshots(shop)
 
     async def finish(self, count: int) -> None:
-        """Perhaps lose a worker, follow some of the ways back that are left, and return a stack to a time."""
+        """Perhaps lose a worker, run some remaining undo commands, and roll a stack back to a given time."""
         workers = self._sim.with_role("worker")
         if len(workers) > 1 and self._rng.random() < 0.5:
             await self._lose(self._rng.choice(workers))
@@ -224,7 +233,7 @@ class Owner:
         return way
 
     async def _note_ways_back(self, shop: Shop, result: Result) -> None:
-        """Find the way back to each content that a command has replaced."""
+        """Find and remember the command that restores each content which a command has replaced."""
         lost = {one.volume: frozenset([one.old]) for one in reversed(result.replacements) if one.old}
         text = result.output.text
         returns = [line for line in text.splitlines() if "return to the present" in line]
@@ -242,7 +251,7 @@ class Owner:
                 self._remember(shop, one, {volume: contents}, "the command that replaced the data")
 
     async def _look_up_replaced(self, shop: Shop, volume: str) -> set[str]:
-        """Return the way back that the listing has, for a command that was cut off."""
+        """Return the undo command for a volume from `snapshot ls`, when a fault has cut off the output."""
         command = "swarmpy snapshot ls --format '{{.ID}} {{.Status}} {{.Type}}'"
         listing = await self._cluster.run_cli(shop.user, command)
         for line in reversed(listing.text.splitlines()):
@@ -323,7 +332,10 @@ class Owner:
                 await self._restore_with_folder(shop)
 
     async def _restore_with_folder(self, shop: Shop) -> None:
-        """A service that writes to a folder has no checkpoint, and returns to before the failed releases."""
+        """Run `service restore` for a web service that writes to a bind-mounted folder.
+
+        Such a service has no checkpoint, so its data must return to before the failed releases.
+        """
         own = shop.volumes_of("web")
         if (undo := self._releases[shop.name].undo) and not shop.folders.keys().isdisjoint(own):
             contents = {one: undo.contents[one] for one in own}
@@ -333,7 +345,10 @@ class Owner:
             )
 
     async def _restore_service(self, shop: Shop, command: str, taken_at: float) -> None:
-        """Return to a checkpoint, which has the old version's last row. The failed one's rows are kept."""
+        """Restore a service's checkpoint, which must have the old version's last row.
+
+        The rows that the failed version wrote must remain restorable.
+        """
         own = ((at, image) for at, stack, image in self._applications.starts if stack == shop.name)
         failed = (at for at, image in own if image.startswith(BAD_WEB) and at > taken_at - CLOCK_ERROR)
         first = min(failed, default=None)
@@ -349,14 +364,17 @@ class Owner:
             self._on_replaced(shop, is_rollback=False)
 
     def _take_undo_of_return(self, shop: Shop, status: str) -> str:
-        """Remember the command for the rows that the last return replaced. Return the rest of the status."""
+        """Remember the undo command that `status` prints for the last restore, and return the other text."""
         returned = self._releases[shop.name].returned
         if returned and (found := _UNDO_OF_RETURN.search(status)):
             self._ways_back.append(replace(returned, command=found[1]))
         return _UNDO_OF_RETURN.sub("", status)
 
     def _note_way_to_before_failures(self, shop: Shop, texts: list[str]) -> None:
-        """Each rollback in the texts promises the data from before the first of the failed releases."""
+        """Remember each rollback command in `texts`.
+
+        It must restore the data from before the first of the failed releases.
+        """
         undo = self._releases[shop.name].undo
         if undo is None or self._ledger.now - undo.printed_at > DAY - HOUR:  # then the user must choose
             return
@@ -386,7 +404,7 @@ class Owner:
         elif releases.undo is not None:
             releases.undo = replace(releases.undo, life=0.0)
 
-    # ------------------------------------------------------------ ways back
+    # ------------------------------------------------------------ undo commands
 
     async def _undo_releases(self, shop: Shop) -> None:
         if way := self._releases[shop.name].undo:
@@ -397,7 +415,7 @@ class Owner:
             await self._follow(ways[-1] if self._rng.random() < 0.5 else self._rng.choice(ways))
 
     async def _return_to_time(self, shop: Shop) -> None:
-        """Note the time after a snapshot, release a commit, return to that time, and then to the present."""
+        """Take a snapshot, release a commit, roll back to a time between them, and undo the rollback."""
         start = self._ledger.now
         result = await self._run(shop.user, f"swarmpy snapshot create --stack {shop.name}", {})
         if result.output.code:
@@ -415,7 +433,10 @@ class Owner:
             await self._follow(way)
 
     async def _use_dashboard(self, shop: Shop) -> None:
-        """Run a command of the stack's page. It promises the rows of the time at which its snapshot ran."""
+        """Run a restore command from the stack's page in the dashboard.
+
+        It must restore the rows from the time at which its snapshot was taken.
+        """
         listing = await self._cluster.get(shop.user, f"/swarmpy/v1/stacks/{shop.name}/snapshots")
         offers = [(one, command) for one in listing["snapshots"] for command in one["commands"]]
         if not offers:
@@ -428,7 +449,10 @@ class Owner:
         )
 
     async def _follow(self, way: WayBack, *, may_disturb: bool = True) -> None:
-        """Run a way back. It gives what it promised, or fails for a reason and changes nothing."""
+        """Run an undo command.
+
+        It must restore the promised rows, or fail with a valid reason and change nothing.
+        """
         shop = next(shop for shop in self.shops if shop.name == way.stack)
         self._sim.trace.emit("model", f"following {way}")
         result = await self._bring_back(shop, way.user, way.command, way.contents, may_disturb=may_disturb)
@@ -443,7 +467,10 @@ class Owner:
         await self._note_ways_back(shop, result)
 
     def _names_to_add(self, way: WayBack, result: Result) -> str:
-        """Return the volumes that the undo of a `service restore` asks for. It may, once a job has run."""
+        """Return the volume names that the undo of a `service restore` asks the user to add, or "".
+
+        The command may ask for them only if a job has run since the restore.
+        """
         found = _NAMES_TO_ADD.search(result.output.text)
         if found is None or way.command not in self._service_undos:
             return ""
@@ -455,7 +482,11 @@ class Owner:
     async def _bring_back(
         self, shop: Shop, user: str, command: str, promised: Contents, *, may_disturb: bool = True
     ) -> Result:
-        """Run a command that brings rows back. If it is a return, note the rows that its undo must give."""
+        """Run a command that restores rows.
+
+        If it is a `rollback --data` or a `service restore`, also remember the rows that undoing it must
+        restore.
+        """
         start = self._ledger.now
         result = await self._run(user, command, promised, may_disturb=may_disturb)
         if not _RETURN.match(command):
@@ -476,10 +507,14 @@ class Owner:
         return result
 
     async def _may_be_gone(self, way: WayBack) -> bool:
-        """Return whether its life has ended, the user was told of its loss, or its release is too old."""
+        """Return whether an undo command is allowed to fail.
+
+        It is if the command has expired, a slot has abandoned one of its volumes, the user was notified of
+        the loss, or its release is too old.
+        """
         if self._ledger.now - way.printed_at > way.life - HOUR:
             return True
-        if not self._ledger.abandoned.isdisjoint(way.contents):  # then not all can go back
+        if not self._ledger.abandoned.isdisjoint(way.contents):  # then not all of its volumes can be restored
             return True
         for message in self._sim.messenger.received[RECEIVER]:
             if _GONE.search(message.body) and any(volume in message.body for volume in way.contents):
@@ -493,7 +528,7 @@ class Owner:
         return self._later_snapshots(way) >= KEPT_RELEASES
 
     def _later_snapshots(self, way: WayBack) -> int:
-        """Count the stack's snapshots before releases that are newer than the one which a command names."""
+        """Count the stack's pre-release snapshots that are newer than the one in the command."""
         own = {"manifest", "reason=release", f"stack={way.stack}"}
         found = [one for one in self._sim.restic.on_nodes.values() if own <= set(one.tags)]
         named = (one.time for one in found if one.values("snapshot")[0][:12] in way.command.split())
@@ -523,7 +558,10 @@ class Owner:
                     self._violate("whole", f"snapshot {one['id']} is complete in {path} without {lacking[0]}")
 
     async def _take_snapshot(self, shop: Shop) -> None:
-        """Take a snapshot, at times while the daemon beside a volume is away, and note its ID."""
+        """Take a snapshot, and remember the command that restores a volume from it.
+
+        Sometimes the daemon on that volume's node is killed first.
+        """
         volume = self._choose_volume(shop)
         home = self._applications.home_of(volume)
         is_away = home is not None and self._can_spare(home.name) and self._rng.random() < 0.5
@@ -567,7 +605,7 @@ class Owner:
         await self._note_ways_back(shop, result)
 
     async def _move(self, shop: Shop) -> None:
-        """Move a volume whose tasks need no folder of their node."""
+        """Move a volume whose tasks are not tied to their node by a bind-mounted folder."""
         groups = [shop.volumes_of(service) for service in shop.servers]
         tied = [one for group in groups if not shop.folders.keys().isdisjoint(group) for one in group]
         if {*tied, *self._ledger.abandoned} >= set(shop.volumes):
@@ -594,7 +632,10 @@ class Owner:
                 )
 
     async def _remove(self, shop: Shop) -> None:
-        """Remove a stack and one of its volumes, and deploy it again, before or after the way back."""
+        """Remove a stack and one of its volumes, and deploy the stack again.
+
+        The volume is restored either before or after that deployment.
+        """
         run = self._cluster.run_cli
         volume = self._rng.choice([one for one in shop.volumes if self._applications.source_of(one) == one])
         home = self._applications.home_of(volume)
@@ -677,7 +718,7 @@ class Owner:
         self._check(f"the loss of {machine.name}", promised, start, succeeded=True)
 
     async def _restore_as_advised(self, command: str, advice: re.Pattern[str]) -> None:
-        """Restore a lost node's volumes with the command that another prints."""
+        """Restore a lost node's volumes with the command that the output of `command` advises."""
         run = self._cluster.run_cli
         output = await run(OWNER, command)
         if found := advice.search(output.text):
@@ -686,7 +727,10 @@ class Owner:
             self._violate("way-back", f"the advice for a lost volume does not work: {output.text}")
 
     async def _skip_time(self, _shop: Shop) -> None:
-        """Let hours pass while the daemons are stopped. A leader's cluster time would not follow a step."""
+        """Let hours pass while the daemons are stopped.
+
+        They must be stopped, because a running leader's cluster time would not follow a jump of the clock.
+        """
         seconds = HOUR * self._rng.choice((2, 26, 26, 72, 140))
         self._sim.trace.emit("model", f"{seconds / HOUR:g} hours pass")
         self._ledger.skipped += seconds
@@ -698,7 +742,7 @@ class Owner:
 
 
 def _claims_all(snapshot: dict[str, Any], stack: str) -> bool:
-    """Return whether it is listed as complete, and as of the cluster or the stack instead of some volumes."""
+    """Return whether a snapshot is listed as complete, and covers the whole cluster or the whole stack."""
     if snapshot["state"] != "complete":
         return False
     scope = snapshot["scope"]

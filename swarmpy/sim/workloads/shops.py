@@ -21,7 +21,10 @@ GOOD_JOB, BAD_JOB, GOOD_WEB, BAD_WEB = "job", "crash", "app", "misconfigured"
 
 
 class Server(NamedTuple):
-    """A service that writes to `/NAME` for each of `names`. An image without a tag gets each commit's."""
+    """A service that writes to `/NAME` for each of `names`.
+
+    If `image` has no tag, it gets a new tag with each commit.
+    """
 
     image: str
     names: tuple[str, ...]
@@ -51,7 +54,11 @@ SERVERS = {
 
 
 class Layout(NamedTuple):
-    """The servers beside `db` and `web`, the names that are bound folders, and the update order of `web`."""
+    """How a stack is laid out.
+
+    It has the servers besides `db` and `web`, the volume names that are bind-mounted folders, and the update
+    order of `web`.
+    """
 
     servers: tuple[str, ...] = ()
     folders: tuple[str, ...] = ()
@@ -76,7 +83,7 @@ LAYOUTS = (
 
 @dataclass(frozen=True, slots=True)
 class Code:
-    """What a commit says. `job` and `web` are images."""
+    """The content of a commit. `job` and `web` are images."""
 
     job: str = f"{GOOD_JOB}:1"
     web: str = f"{GOOD_WEB}:1"
@@ -108,12 +115,12 @@ class Shop:
 
     @property
     def volumes(self) -> list[str]:
-        """All that it keeps rows in."""
+        """The names of all the volumes that the stack keeps rows in."""
         return list(dict.fromkeys(one for service in self.servers for one in self.volumes_of(service)))
 
     @property
     def folders(self) -> dict[str, str]:
-        """The paths of those that are bound folders."""
+        """By volume name, the host paths of the volumes that are bind-mounted folders."""
         return {f"{self.name}_{name}": f"/srv/{self.name}/{name}" for name in self.layout.folders}
 
     def volumes_of(self, service: str) -> list[str]:
@@ -178,7 +185,7 @@ class Applications:
             machine.dockerd.on_signal = partial(self._write, machine)
 
     def running(self, prefix: str = "") -> list[tuple[SimMachine, Container]]:
-        """Return the running containers whose names begin so."""
+        """Return the running containers whose names begin with `prefix`, each with its machine."""
         return [
             (machine, container)
             for machine in self._sim.machines.values()
@@ -277,5 +284,5 @@ def _mounts_of(machine: SimMachine, container: Container) -> Iterator[_Mount]:
 
 
 def _is_reached(image: str) -> bool:
-    """Return whether a client gets through to a web image before it fails, as to every second one."""
+    """Return whether a client reaches a bad web image before it fails. That is so for odd versions."""
     return int(image.rpartition(":")[2]) % 2 == 1

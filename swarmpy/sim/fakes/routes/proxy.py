@@ -45,7 +45,10 @@ class SimProxy:
         self.unreachable: set[str] = set()
         """The addresses that answer no probe."""
         self.ask: Callable[[str], int | None] | None = None
-        """If set, it gives the answer at a task's address: 0 if it hangs, and None without a connection."""
+        """If set, it returns the HTTP status of the task at an address.
+
+        It returns 0 if the task hangs, and None if the connection fails.
+        """
         self._in_progress: list[AccessEntry] = []
         self._streams: list[AccessEntry] = []
         self._log: list[AccessEntry] = []
@@ -54,7 +57,7 @@ class SimProxy:
         self._pool_totals: dict[tuple[str, str], Outcomes] = {}
         self._received = Counter[str]()
         self._task_at: dict[tuple[str, int], str] = {}
-        """The last server at each address and port."""
+        """By address and port, the ID of the task that was last configured there."""
         self._turns = Counter[tuple[str, str]]()
 
     def in_use(self) -> bool:
@@ -173,7 +176,10 @@ class SimProxy:
         return max(matching, key=lambda one: len(one.route.path), default=None)
 
     async def _hold(self, host: str, path: str, *, preview: bool) -> tuple[Backend | None, str, bool]:
-        """Return the request's backend and the result of `_pick`, once there is a task or no more time."""
+        """Wait until the request's backend has a task, or the route's hold timeout expires.
+
+        Return the backend and the result of `_pick`.
+        """
         clock = asyncio.get_running_loop().time
         began = clock()
         while backend := self._match(host, path):

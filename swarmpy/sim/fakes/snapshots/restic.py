@@ -42,7 +42,7 @@ class SimRestic:
         """The nodes' local copies of volumes, by path."""
         self.gateway = SimGateway(self.stored)
         self.on_nodes: dict[str, ResticSnapshot] = {}
-        """All that were ever sent to the built-in repository, where each is one file on the nodes."""
+        """Every snapshot that was ever sent to the built-in repository. Each is one file on the nodes."""
         self._numbers = count()
 
     def in_cluster(self, control: Callable[[], Control]) -> SimRestic:
@@ -109,7 +109,7 @@ class SimRestic:
         return [item for item in self.stored.values() if not item.directory]
 
     async def stat(self, _repository: Repository, snapshot: str, _path: str) -> StoredFile | None:
-        """A simulated snapshot is one file, whatever the path."""
+        """Describe a snapshot as one file, whatever the path, since a simulated snapshot has no others."""
         if snapshot not in self.files:
             return None
         return StoredFile(mode=stat.S_IFREG | 0o644, uid=0, gid=0, size=len(self.files[snapshot]), mtime=0)
@@ -146,7 +146,7 @@ class SimRestic:
         """Do nothing."""
 
     async def has_duplicates(self, _repository: Repository) -> bool:
-        """Return False."""
+        """Return False: a simulated repository stores nothing twice."""
         return False
 
     async def check(self, _repository: Repository, *_: Any) -> None:
@@ -219,7 +219,7 @@ class SimLiveVolumes:
         self.locks = CopyLocks()
 
     def cpu_time(self) -> float:
-        """Return 0."""
+        """Return 0: simulated copies take no CPU time."""
         return 0.0
 
     async def writers(self, names: Collection[str]) -> list[Writer]:
@@ -232,7 +232,7 @@ class SimLiveVolumes:
         return found
 
     async def fingerprint(self, _volume: LocalVolume, _quiet: float) -> str:
-        """Return ""."""
+        """Return no fingerprint, so that no volume ever counts as unchanged."""
         return ""
 
     async def has_copy(self, volume: LocalVolume) -> bool:
@@ -248,7 +248,7 @@ class SimLiveVolumes:
         return nullcontext()
 
     def uploading(self, volume: LocalVolume) -> AbstractAsyncContextManager[None]:
-        """Do nothing, as above."""
+        """Do nothing: copies take no space."""
         return self.reserving([volume])
 
     def revisiting(self, volume: LocalVolume) -> AbstractAsyncContextManager[None]:
