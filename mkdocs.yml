@@ -42,50 +42,33 @@ nav:
   - How-to:
       - Set up:
           - docs/how-to/install.md
-          - docs/how-to/wireguard.md
-          - docs/how-to/remote-access.md
+          - docs/how-to/site-address.md
           - docs/how-to/users.md
           - docs/how-to/move-from-compose.md
           - docs/how-to/migrate-from-swarm.md
           - docs/how-to/vagrant.md
       - Deploy:
-          - docs/how-to/deploy-from-source.md
           - docs/how-to/deploy-on-push.md
-          - docs/how-to/variables.md
-          - docs/how-to/load-balancer.md
           - docs/how-to/certificates.md
-          - docs/how-to/floating-address.md
-          - docs/how-to/dns-records.md
+          - docs/how-to/jobs.md
+          - docs/how-to/canary.md
+          - docs/how-to/autoscale.md
+          - docs/how-to/devices.md
+      - Keep data:
           - docs/how-to/stateful-services.md
           - docs/how-to/postgresql.md
           - docs/how-to/wordpress.md
           - docs/how-to/replicated-volumes.md
-          - docs/how-to/bind-mounts.md
-          - docs/how-to/start-order.md
-          - docs/how-to/failed-migration.md
-          - docs/how-to/canary.md
-          - docs/how-to/scheduled-jobs.md
-          - docs/how-to/autoscale.md
-          - docs/how-to/devices.md
-          - docs/how-to/rotate-database-password.md
-      - Operate:
           - docs/how-to/snapshots.md
-          - docs/how-to/restore-snapshots.md
+      - Operate:
           - docs/how-to/monitoring.md
-          - docs/how-to/notifications.md
-          - docs/how-to/timeline.md
-          - docs/how-to/drain.md
-          - docs/how-to/log-history.md
-          - docs/how-to/disk-space.md
-          - docs/how-to/memory.md
           - docs/how-to/upgrade.md
-          - docs/how-to/autolock.md
-          - docs/how-to/rotate-ca.md
+          - docs/how-to/disks-and-memory.md
+          - docs/how-to/protect-managers.md
       - Troubleshoot:
           - docs/how-to/debug-tasks.md
-          - docs/how-to/troubleshoot-networks.md
+          - docs/how-to/troubleshoot-nodes.md
           - docs/how-to/recover-quorum.md
-          - docs/how-to/cloned-nodes.md
   - Reference:
       - Interfaces:
           - docs/reference/cli.md
@@ -95,12 +78,18 @@ nav:
       - Applications:
           - docs/reference/deployments.md
           - docs/reference/settings.md
+          - docs/reference/followed-stacks.md
           - docs/reference/builds.md
+          - docs/reference/task-commands.md
           - docs/reference/volumes.md
+          - docs/reference/replicated-volumes.md
           - docs/reference/snapshots.md
+          - docs/reference/checkpoints.md
           - docs/reference/clones.md
           - docs/reference/routes.md
+          - docs/reference/certificates.md
           - docs/reference/proxy-labels.md
+          - docs/reference/addresses.md
           - docs/reference/dns-records.md
           - docs/reference/update-traffic.md
           - docs/reference/health-checks.md
@@ -108,6 +97,7 @@ nav:
           - docs/reference/canary-traffic.md
       - Cluster:
           - docs/reference/nodes.md
+          - docs/reference/maintenance.md
           - docs/reference/networks.md
           - docs/reference/network-paths.md
           - docs/reference/wireguard.md
@@ -115,6 +105,7 @@ nav:
           - docs/reference/permissions.md
           - docs/reference/status.md
           - docs/reference/problems.md
+          - docs/reference/history.md
           - docs/reference/metrics.md
           - docs/reference/audit-log.md
       - What to expect:

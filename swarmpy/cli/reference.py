@@ -15,7 +15,8 @@ This page is generated from the command definitions. To regenerate it, run
 `python -m swarmpy.cli.reference docs/reference/cli.md`.
 
 `swarmpy` connects to the local daemon over a unix socket, or to [another machine's over
-ssh](../how-to/remote-access.md) or [with a token](../how-to/users.md). The address comes from `-H`/`--host`
+ssh](../how-to/users.md#work-over-ssh) or [with a token](../how-to/users.md).
+The address comes from `-H`/`--host`
 or `--context`, then `SWARMPY_HOST`, then the current context, and defaults to `unix:///run/swarmpy/swarmpy.sock`.
 
 | Exit code | Meaning |

@@ -1,7 +1,6 @@
 """The how-to's scripts rotate the password of real PostgreSQL under load, and no request fails."""
 
 import os
-import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -13,11 +12,11 @@ import pytest
 from swarmpy.lab import preflight
 from tests import postgres
 from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.how_to import blocks
 from tests.e2e.private_labs import new_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.postgres, pytest.mark.full]
 
-HOW_TO = Path(__file__).parents[2] / "docs/how-to/rotate-database-password.md"
 FIRST_URL = "postgresql://app:first@db/app"
 COMPOSE = """
 services:
@@ -86,7 +85,7 @@ def test_no_request_fails_and_old_passwords_end(small: Cluster, tmp_path: Path) 
     def wait_for(role: str) -> None:
         wait_until(lambda: answers.read_text().split()[-10:] == [role] * 10, 60, f"requests use {role}")
 
-    prepare, rotate = re.findall(r"```sh\n(.*?)```", HOW_TO.read_text(), re.DOTALL)
+    prepare, rotate = blocks("postgresql.md", section="Rotate the password without an outage")
     (secret := tmp_path / "database_url").write_text(FIRST_URL)
     (answers := tmp_path / "answers").touch()
     (tmp_path / "compose.yaml").write_text(COMPOSE.replace("IMAGE", postgres.push(small)))

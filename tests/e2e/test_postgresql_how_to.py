@@ -106,7 +106,8 @@ def shop(tmp_path):
 
 
 def test_every_recipe(shop):
-    migration, password, copy, switch = blocks("postgresql.md")
+    # test_password_rotation.py runs the two blocks that rotate the password
+    migration, password, _, _, copy, switch = blocks("postgresql.md")
     dump, load = blocks("stateful-services.md")[0].split("\n", 1)
     shop.sh("echo correct horse battery >key")
     shop.sh('swarmpy snapshot configure --schedule none --repo "$PWD/snapshots" --password-file key --force')

@@ -108,10 +108,14 @@ class Terminal(OwnerScenario):
     @property
     def transcript(self):
         """The lines so far, without what depends on the seed or on the simulator's timing."""
-        text = "\n".join(self.lines).replace(str(self.folder), "/PROJECT") + "\n"
-        for pattern, name in _VARYING:
-            text = re.sub(pattern, name, text)
-        return text
+        return without_variation("\n".join(self.lines).replace(str(self.folder), "/PROJECT") + "\n")
+
+
+def without_variation(text):
+    """Replace IDs, times and sizes with placeholders, and drop the lines that a wait prints for each poll."""
+    for pattern, name in _VARYING:
+        text = re.sub(pattern, name, text)
+    return text
 
 
 def _look_up(_client, image, *_):
