@@ -12,11 +12,11 @@ from swarmpy.ports import Balancer, Disk, NetworkError, SandboxTable
 logger = logging.getLogger(__name__)
 
 CHOICE_FILE = "balancer"
-"""In the state directory: the name of the load balancer that the node last used."""
+"""The file in the state directory that holds the name of the load balancer that the node last used."""
 
 
 def preferred_name(disk: Disk, *, in_cluster: bool) -> str:
-    """Return the load balancer to try first: IPVS on a new node, and otherwise the one that it has used."""
+    """Return the load balancer to try first: IPVS on a new node, and otherwise the node's last one."""
     if not in_cluster:
         return "ipvs"
     return _read_choice(disk) or "nftables"  # a member without a record has only used nftables

@@ -17,7 +17,9 @@ _EXITED = re.compile(r"Exited \((\d+)\)")
 _HEALTH = re.compile(r"\((?:health: )?(starting|healthy|unhealthy)\)")
 _DEFAULT_HEALTH_RETRIES = 3
 _DEFAULT_HEALTH_INTERVAL = 30 * 10**9
-"""Docker's default number of consecutive failed probes before a container is unhealthy."""
+"""Docker's defaults for a health check: the number of consecutive failed probes after which a container is
+unhealthy, and the interval between probes, in ns.
+"""
 _STREAMS = {1: "stdout", 2: "stderr"}
 _SYSTEM_ERR_STREAM = 3
 """The stream on which the Engine reports why the output ended. Its frames have no timestamp."""
@@ -68,7 +70,10 @@ def container_ports_from_listing(item: Mapping[str, Any]) -> ContainerPorts:
 
 
 def container_name(item: Mapping[str, Any]) -> str:
-    """Return the name in an entry of GET /containers/json. Legacy links add others, as /OTHER/ALIAS."""
+    """Return the container's own name from an entry of GET /containers/json.
+
+    Legacy links add further names of the form /OTHER/ALIAS, so the name with the fewest slashes is chosen.
+    """
     return str(min(item.get("Names") or [item["Id"]], key=lambda name: name.count("/"))).lstrip("/")
 
 

@@ -45,7 +45,9 @@ _NO_SPACE = "no space left on device"
 _RATE_LIMIT = re.compile(
     r"toomanyrequests:|too many requests|rate limit|rate exceeded|retry-after:", re.IGNORECASE
 )
-"""The containerd image store omits the registry's error code, and passes on only its text or status."""
+"""Matches the text of a rate limit error. With the containerd image store, the Engine omits the registry's
+error code, and passes on only the registry's text or HTTP status.
+"""
 
 EVENT_ACTIONS = ("create", "start", "kill", "die", "destroy", "oom", "pause", "unpause", "health_status")
 """Events that change an `ObservedContainer`. The rest (exec_*, attach, top) are filtered out."""
@@ -55,7 +57,7 @@ LOG_FRAMES_PER_YIELD = 256
 
 
 def names_rate_limit(error: EngineError) -> bool:
-    """Return whether the Engine passes on a registry's refusal because of its rate limit."""
+    """Return whether the Engine's error says that a registry's rate limit was reached."""
     return _RATE_LIMIT.search(str(error)) is not None
 
 
@@ -187,7 +189,9 @@ class DockerEngine:
 
     async def _pull(self, query: Mapping[str, str], auth: str) -> None:
         headers = {"X-Registry-Auth": auth} if auth else {}
-        found = False  # the Engine reports a layer's progress, or the tag's, only once it has the manifest
+        # The Engine reports the progress of a layer or of the tag only once it has the manifest. So an error
+        # after such a report means that the registry has the image.
+        found = False
         async with self.client.stream("POST", "/images/create", query=query, headers=headers) as response:
             async for line in split_lines(response.content.iter_any()):
                 progress = parse_json_line(line) if line.strip() else {}

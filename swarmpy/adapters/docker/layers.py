@@ -12,7 +12,11 @@ _SMALLEST_PAGE = 512
 
 
 def written_databases(upper: str, lowers: Sequence[str]) -> set[str]:
-    """Return their paths in the container. It may be running, so no link is followed. This blocks."""
+    """Return the paths, as the container sees them, of the SQLite databases that it has written. Blocks.
+
+    `upper` is the container's writable layer, and `lowers` are the image's layers. No symbolic link is
+    followed, because the container may be running.
+    """
     found = set()
     for folder, folders, names, descriptor in os.fwalk(upper):
         prefix = folder.removeprefix(upper)
@@ -33,7 +37,11 @@ def _start_of(name: str, folder: int) -> bytes:
 
 
 def _is_as_in_image(path: str, info: os.stat_result, lowers: Sequence[str]) -> bool:
-    """The kernel copies a file up as soon as it is opened for writing, which SQLite does just to read it."""
+    """Return whether a file in the writable layer has the same size and modification time as in the image.
+
+    Being in that layer does not prove a change: the kernel copies a file there as soon as it is opened for
+    writing, and SQLite opens a database that way even to read it.
+    """
     for lower in lowers:
         with suppress(OSError):
             original = os.lstat(lower + path)

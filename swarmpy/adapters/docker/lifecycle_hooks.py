@@ -1,4 +1,4 @@
-"""Runs a hook as an exec instance."""
+"""Runs a lifecycle hook in a container, as an exec instance of the Engine."""
 
 import asyncio
 from pathlib import Path
@@ -11,7 +11,9 @@ from swarmpy.ports import EngineError
 MAX_OUTPUT_BYTES = 2048
 POLL_INTERVAL = 0.2
 ABANDONED = 126
-"""The exit code that the Engine stores once it cannot pass on an exec's output. The process goes on."""
+"""The exit code that the Engine records for an exec instance once it can no longer deliver the instance's
+output. The process keeps running, so this is not its real exit code.
+"""
 
 
 async def create(client: DockerClient, container_id: str, hook: Hook) -> str:

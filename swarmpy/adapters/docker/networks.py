@@ -127,6 +127,9 @@ async def connected_containers(
 
 
 def _was_taken_over(container: ObservedContainer) -> bool:
-    """Return whether Compose has left the container on a network of its own, whose name a stack now has."""
+    """Return whether this is a stopped Compose container whose network has been replaced by a stack's.
+
+    The stack's network has the same name as Compose's had, so the Engine lists the container on it.
+    """
     is_composed = "com.docker.compose.config-hash" in container.labels
     return is_composed and container.state != "running" and not container.options

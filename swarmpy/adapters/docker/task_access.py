@@ -54,8 +54,9 @@ class EngineTaskAccess:
     async def layer_databases(self, container_id: str) -> tuple[str, ...]:
         """Return the paths of SQLite databases that a container has written outside its mounts.
 
-        To list the changes, the Engine compares every file of the image. Only the driver overlay2 tells
-        where the writable layer is, so that this can be avoided.
+        If the Engine says where the writable layer is, which only the storage driver overlay2 does, that
+        directory is searched directly. Otherwise the Engine is asked for the container's changes. That is
+        slow, because the Engine compares every file of the image.
         """
         container = f"/containers/{container_id}"
         details = await self._client.request("GET", f"{container}/json")
@@ -73,7 +74,11 @@ class EngineTaskAccess:
         return tuple(sorted(found - {""}))
 
     async def _start_of(self, container: str, path: str, since: datetime | None) -> bytes:
-        """Return the start of a file's archive, or b"" if only its owner or mode has changed `since` then."""
+        """Return the first bytes of a tar archive that holds the container's file at `path`.
+
+        Return b"" if the Engine reports no modification time, or one before `since`. In the latter case, only
+        the file's owner or mode has changed.
+        """
         archive = b""
         async with self.request("GET", f"{container}/archive", {"path": path}, None) as (reply, chunks):
             modified = reply.path_stat and json.loads(b64decode(reply.path_stat))["mtime"]
@@ -108,7 +113,10 @@ class EngineTaskAccess:
         return await self.upgrade(f"/exec/{exec_id}/start", options)
 
     async def upgrade(self, path: str, options: Mapping[str, Any] | None = None) -> socket.socket:
-        """POST a request, and return the upgraded connection. aiohttp cannot half-close one."""
+        """POST a request, and return the upgraded connection.
+
+        This uses a plain socket, because aiohttp cannot half-close an upgraded connection.
+        """
         loop = asyncio.get_running_loop()
         body = b"" if options is None else json.dumps(options).encode()
         request = (

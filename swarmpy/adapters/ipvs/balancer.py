@@ -39,7 +39,9 @@ class IpvsBalancer:
         self._applied: dict[str, SandboxTable] = {}
         """The table of each sandbox's last update, if that was completed."""
         self._routing = ObservationCache()
-        """The sandboxes whose rules and routes were intact, until they change. IPVS reports no changes."""
+        """Remembers the sandboxes whose marking rules and routes were found intact, until those change. The
+        IPVS services are not cached, because the kernel reports no changes to them.
+        """
 
     async def probe(self) -> bool:
         """Return whether IPVS works, by testing it in a temporary namespace. A failure is logged."""
@@ -81,7 +83,8 @@ class IpvsBalancer:
     def _apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None = None) -> str:
         """Program a sandbox, and return its digest.
 
-        Unchanged VIPs are skipped, because every sandbox repeats each update. `observe` finds their drift.
+        VIPs that have not changed since the last update are skipped, because each update is repeated in every
+        sandbox. If a skipped VIP has drifted, `observe` detects that.
         """
         last = self._applied.pop(sandbox, None)
         digest = self._update(
@@ -100,7 +103,8 @@ class IpvsBalancer:
         current = marker.read(sandbox, vips_only=bool(unchanged))
         known = diff.without_flags(current.numbers)
         kept = {vip: number for vip, number in known.items() if current.label and vip in unchanged}
-        if kept:  # a dump would walk the services of all namespaces
+        # Read only the services that may have changed, because a dump would walk those of all namespaces.
+        if kept:
             services = _remove_drained(_without(known, kept), kernel.get_services)
         else:
             kernel.configure()
@@ -187,7 +191,12 @@ def _without_canaries(service: VirtualService) -> VirtualService:
 
 
 def _unchanged_vips(before: SandboxTable, table: SandboxTable) -> set[str]:
-    """Return none unless exactly the services differ: a repair, or the setup after a start, checks all."""
+    """Return the VIPs that an update may skip, because their service is the same in both tables.
+
+    The result is empty if the tables are equal, since the update is then a repair, which must check every
+    VIP. It is also empty if the tables differ in anything other than their services, as in the setup after a
+    start.
+    """
     if before == table or not before.has_settings_of(table):
         return set()
     return {diff.normalize_address(one.vip) for one in set(before.services) & set(table.services)}
@@ -200,7 +209,10 @@ def _without[T](by_vip: Mapping[str, T], vips: Container[str]) -> dict[str, T]:
 def _remove_drained(
     numbers: Mapping[str, int], read: Callable[[list[int]], Mapping[int, diff.Service]]
 ) -> Mapping[int, diff.Service]:
-    """Remove what has drained from the services that `read` finds for the VIPs, and return the rest."""
+    """Remove the drained backends and services of the VIPs in `numbers`, and return the services that remain.
+
+    `read` fetches the IPVS services with the given marks from the kernel.
+    """
     live = _marks(numbers)
     services = read(live)
     return read(live) if kernel.execute(diff.remove_drained(services, live)) else services

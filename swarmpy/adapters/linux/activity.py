@@ -1,7 +1,7 @@
 """The CPU time and disk traffic of a process tree, from /proc.
 
-A container's cgroup has these totals too, but they include its health checks. Those are children of the
-runtime's shim, and so not part of the tree.
+A container's cgroup has these totals too, but the cgroup's totals include the container's health checks.
+Health checks are children of the runtime's shim, so they are not part of the process tree.
 """
 
 import os
@@ -12,12 +12,17 @@ from pathlib import Path
 from swarmpy.model.streams.activity import Activity
 
 _PARENT, _CPU_TIMES = 1, slice(11, 15)
-"""The fields of /proc/PID/stat after the name: ppid, and from utime to cstime."""
+"""Positions among the fields that follow the name in /proc/PID/stat: the parent's PID, and the four CPU times
+from utime to cstime.
+"""
 _DISK_COUNTERS = (b"read_bytes:", b"write_bytes:")
 
 
 def read(root: int) -> Activity:
-    """Add up `root`, its descendants, and those that they have waited for. Blocks, and raises OSError."""
+    """Return the total CPU time and disk traffic of the process `root` and its descendants.
+
+    The totals include exited children that one of these processes has waited for. Blocks, and raises OSError.
+    """
     ticks: dict[int, int] = {}
     children = defaultdict[int, list[int]](list)
     for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):

@@ -53,8 +53,8 @@ class Ends(NamedTuple):
 def keep_half_closed() -> None:
     """Raise the namespace's timeout for half-closed connections, unless someone has configured it.
 
-    An entry that expires takes its address translation and its mark with it, and the late reply is lost.
-    Raises NetworkError.
+    When a conntrack entry expires, the connection loses its address translation and its mark, so a reply that
+    comes later is lost. Raises NetworkError.
     """
     if ip_config.read_sysctl(_CLOSE_WAIT_SYSCTL) == _KERNEL_CLOSE_WAIT:
         ip_config.write_sysctl(_CLOSE_WAIT_SYSCTL, str(HALF_CLOSED_TIMEOUT))

@@ -57,7 +57,7 @@ async def ask(pid: int, probe: Probe) -> Answer:
         answer = CLOSED
     except OSError as error:
         return Answer(error=os.strerror(error.errno).lower()) if error.errno else CLOSED
-    # Servers with TLS meet a plain request by closing, with an alert, or with status 400.
+    # A TLS server answers a plain HTTP request by closing the connection, with an alert, or with status 400.
     is_doubtful = probe.protocol != "https" and answer.status in (0, 400)
     return ONLY_TLS if is_doubtful and await _speaks_tls(pid, probe) else answer
 
@@ -147,7 +147,11 @@ class Http1Exchange:
         return None
 
     def _leads_back(self, head: bytes) -> bool:
-        """Return whether a redirect leads to the visitor's own URL. After a cookie, that may be no loop."""
+        """Return whether a redirect leads back to the URL that a visitor would have requested.
+
+        A redirect that sets a cookie does not count: with the cookie, the next request may get another
+        answer.
+        """
         location = _LOCATION.search(head)
         if location is None or _SET_COOKIE.search(head):
             return False

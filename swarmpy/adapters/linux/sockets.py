@@ -29,7 +29,9 @@ _LISTEN, _UNCONNECTED = b"0A", b"07"
 _FIRST_EPHEMERAL_PORT = 32768
 """Linux's default. A UDP socket on such a port is taken for a client's."""
 _UNIX_LISTENER = re.compile(rb"\w+: \w+ \w+ 00010000 \w+ \w+ +\d+ [^@]")
-"""A line of /proc/PID/net/unix with the flag __SO_ACCEPTCON. No other container reaches an abstract name."""
+"""Matches a line of /proc/PID/net/unix for a listening socket (the flag __SO_ACCEPTCON) that has a path.
+Abstract names are left out, because no other container can reach them.
+"""
 _RESOURCE_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 """Local resource shortages, which reveal nothing about the inspected process."""
 
@@ -37,7 +39,8 @@ _RESOURCE_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 class ProcSockets:
     """Implements ports.Sockets.
 
-    `can_redirect` returns whether the proxies reach a listener on any IPv4 address of a task. It may block.
+    `can_redirect` returns whether the proxies can reach a task's listener whichever of the task's IPv4
+    addresses it is bound to. That function may block.
     """
 
     def __init__(self, can_redirect: Callable[[], bool] = lambda: False) -> None:
@@ -72,7 +75,7 @@ class ProcSockets:
             return None
 
     async def probe(self, pid: int, probe: Probe) -> Answer:
-        """Send an HTTP request from the process's namespace, to the listener that a proxy's would reach."""
+        """Send an HTTP request from the process's namespace, to the listener that a proxy would reach."""
         answer = await _send(pid, probe)
         if answer not in (http_probe.REFUSED, NOT_ASKED):
             return answer
@@ -111,7 +114,9 @@ def _scan(ports_by_pid: Mapping[int, frozenset[int]]) -> dict[int, frozenset[int
             found[pid] = _listening_ports(pid, ports)
         except OSError as error:
             if error.errno in _RESOURCE_ERRNOS:
-                found[pid] = frozenset()  # otherwise the process has exited or access is denied
+                # A local shortage must not look like an exit. After any other error, the PID is left out,
+                # because the process has exited or access is denied.
+                found[pid] = frozenset()
     return found
 
 
@@ -132,7 +137,11 @@ def _count_listeners(pid: int) -> int:
 
 
 def _is_server(pid: int, *, shares_network: bool) -> bool:
-    """A container's processes are those in its mount namespace. Raises OSError."""
+    """Return whether the process's container has a server socket; see `Sockets.is_server`. Raises OSError.
+
+    With `shares_network`, only the sockets of the container's own processes count. Those are the processes in
+    its mount namespace.
+    """
     inodes = [inode for address, inode in _server_sockets(pid) if shares_network or not address.is_loopback]
     with open(f"/proc/{pid}/net/unix", "rb") as lines:
         inodes += (int(line.split()[6]) for line in lines if _UNIX_LISTENER.match(line))

@@ -37,10 +37,10 @@ from swarmpy.ports import NetworkError, Return, SandboxTable
 
 _NEW_RULE, _DELETE_RULE, _GET_RULE = 32, 33, 34
 _PRIORITY, _FALLBACK_PRIORITY = 50, 32_800
-"""Priorities of our rules: before and after the kernel's rule for the main table.
+"""Priorities of our rules: one before and one after the kernel's rule for the main table.
 
-The first also precedes those of a VPN client in the container, which would send the replies into its tunnel.
-Gluetun's begin at 98.
+`_PRIORITY` also precedes the rules of a VPN client in the container, which would send the replies into its
+tunnel. For example, Gluetun's rules begin at priority 98.
 """
 _GONE = (errno.ENOENT, errno.ESRCH)
 _UDP = 17

@@ -15,16 +15,21 @@ from swarmpy.adapters.nftables.balancer_rules import TABLE, USED_SETS
 
 
 def record_existing(vips: Set[str]) -> None:
-    """Add the VIPs of the flows that are older than the ruleset. Call it before writing the fingerprint."""
+    """Add to the sets of used VIPs those `vips` that have flows from before the ruleset was loaded.
+
+    Call this before writing the ruleset's fingerprint.
+    """
     for vip in sorted(conntrack.flow_targets() & vips):
         name = "used6" if ":" in vip else "used4"
         libnftables.run(f"add element {TABLE} {name} {{ {vip} }}\n")
 
 
 def delete_stale_flows(backends: Mapping[str, Collection[str]], known: Set[str]) -> None:
-    """Delete the flows to these VIPs that go to none of their `backends`. All addresses are canonical.
+    """Delete each flow to a VIP in `backends` that goes to none of that VIP's backends.
 
-    `known` has the VIPs that the ruleset had already. A flow to another one may have passed no rule.
+    `known` has the VIPs that were in the ruleset before this update. A flow to any other VIP may not have
+    been recorded in the sets of used VIPs, so the search is never skipped for such a VIP. All addresses must
+    be in canonical form.
     """
     if backends and (not backends.keys() <= known or _may_have_used(backends.keys())):
         conntrack.delete_flows(

@@ -42,10 +42,11 @@ def set_fdb_entry(index: int, mac: str, vtep: str) -> Message:
 
 
 def pin_to_port(index: int, mac: str) -> Message:
-    """Build a request that makes a port's bridge send frames for `mac` to it, whatever the bridge learns.
+    """Build a request that makes a port's bridge send frames for `mac` to that port, whatever it learns.
 
-    The MAC of a fixed address moves between nodes. The bridge may have learnt it on the VXLAN device, and
-    would learn it there again from a lost node's task. The entry is deleted with the port.
+    The MAC of a fixed IP address moves between nodes along with its task. The bridge may have learnt that MAC
+    on the VXLAN device, and would learn it there again from a task that still runs on a lost node. The kernel
+    deletes the entry together with the port.
     """
     head = _NDMSG.pack(_BRIDGE, 0, 0, index, _STATIC, _MASTER | _STICKY, 0)
     return Message(NEWNEIGH, CREATE | REPLACE, head + attribute(_LLADDR, mac_bytes(mac)))

@@ -1,8 +1,8 @@
-"""The local copies that snapshots keep beside volumes, and their removal when anything else needs the space.
+"""The local copies that snapshots keep beside volumes, and their removal when disk space is needed.
 
-Between snapshots, a copy only makes the next one faster. Whoever works on it has a shared lock on the
-volume's directory, and a locked copy is left alone. A copy that is a way back has a record, and goes only
-when the disk is full.
+Between snapshots, a copy serves only to make the next snapshot faster. Code that works on a copy takes a
+shared lock on the volume's directory, and a locked copy is never removed. A copy that is held as a restore
+point has a record file, and is removed only when the disk is full.
 """
 
 import fcntl
@@ -22,18 +22,26 @@ from swarmpy.model.streams.snapshots import CopyRecord
 logger = logging.getLogger(__name__)
 
 DIRECTORY = "swarmpy-copy"
-"""In the Engine's directory for a volume, beside `_data`."""
+"""The name of a local copy's directory. It is in the Engine's directory for the volume, beside `_data`."""
 OLD_CHECKPOINT = "swarmpy-checkpoint"
-"""There too, the files of a checkpoint that had a separate copy; see docs/design/migrations.md."""
+"""The name of the directory, also beside `_data`, in which a checkpoint used to keep a separate copy. See
+docs/design/migrations.md.
+"""
 
 
 def path_in(home: Path, aside: int = 0) -> Path:
-    """Return the directory of a volume's copy, or of the one that was set aside under a number."""
+    """Return the directory of a volume's local copy, or of the copy that was set aside as number `aside`.
+
+    `home` is the Engine's directory for the volume.
+    """
     return home / (f"{DIRECTORY}-{aside}" if aside else DIRECTORY)
 
 
 def asides(home: Path) -> list[int]:
-    """Return the numbers of a volume's copies that were set aside. Blocks, and raises OSError."""
+    """Return the numbers of a volume's copies that were set aside. Blocks, and raises OSError.
+
+    If there is a copy in `OLD_CHECKPOINT`, it is first renamed to become such a copy.
+    """
     old = home / OLD_CHECKPOINT
     if record := read_record(old):
         copy = path_in(home, record.number)
@@ -69,14 +77,15 @@ def lock_file(copy: Path) -> Iterator[int]:
 
 
 def give_way(volumes: Path, has_room: Callable[[], bool], *, held: bool = False) -> None:
-    """Remove unused copies from the Engine's directory `volumes` until `has_room` is true. Blocks.
+    """Remove unlocked copies from the Engine's directory `volumes` until `has_room` returns true. Blocks.
 
-    With `held`, those that are a way back go too, unless a restore has begun.
+    A copy that has a record is kept. With `held`, it is removed too if its state is "complete", which means
+    that it is a restore point whose restore has not begun.
     """
     for copy in volumes.glob(f"*/{DIRECTORY}*/"):
         if has_room():
             return
-        # It may be in use, or have been removed with its volume.
+        # An OSError means that the copy is locked, or was removed with its volume.
         with suppress(OSError), lock_file(copy) as descriptor:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             if (record := read_record(copy)) and not (held and record.state == "complete"):

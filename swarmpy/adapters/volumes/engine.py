@@ -47,8 +47,9 @@ MAX_DIRECTORIES = 1024
 """Volumes whose directory is cached."""
 
 Replacer = Callable[[str, Path, bool], Awaitable[bool]]
-"""Commits to a volume whose directory is a mount point, and so cannot be renamed. It gets the volume's name,
-the new files and `overwrite`, returns False for a volume that is not its own, and raises VolumeError.
+"""A function that commits staged files to a volume whose directory is a mount point, and so cannot be
+renamed. Its arguments are the volume's name, the directory with the new files, and `overwrite`. It returns
+False if it does not manage that volume, and raises VolumeError.
 """
 
 
@@ -87,7 +88,8 @@ async def create_volume(
 def _is_on_disk(volume: Mapping[str, Any]) -> bool:
     """Return whether the volume's data is in the Engine's own directory.
 
-    An empty, immutable directory only waits for a file system to be mounted on it.
+    An empty, immutable directory does not count: it is only a placeholder on which a file system will be
+    mounted.
     """
     if volume["Driver"] != "local" or "device" in (volume.get("Options") or {}):
         return False
@@ -168,13 +170,18 @@ class EngineVolumes:
         ]
 
     async def foreign_writers(self, cluster_id: str) -> list[ForeignWriter]:
-        """Return what the running containers that are no tasks of this cluster mount writable."""
+        """Return the volumes and paths that running containers mount writable.
+
+        The containers of this cluster's tasks are left out.
+        """
         found = []
         for item in await self._client.request("GET", "/containers/json"):
             labels = item.get("Labels") or {}
             if labels.get(CLUSTER_LABEL) == cluster_id:
                 continue
-            is_composed = "com.docker.compose.config-hash" in labels  # its images have the project too
+            # The project label alone does not identify a Compose container, because the images that Compose
+            # builds have that label too.
+            is_composed = "com.docker.compose.config-hash" in labels
             project = labels.get("com.docker.compose.project", "") if is_composed else ""
             writable = [one for one in item.get("Mounts") or () if one.get("RW")]
             if project and not any(one.get("Name") or one.get("Source") for one in writable):
@@ -222,7 +229,7 @@ class EngineVolumes:
         return await files.disk_usage(Path(volume.mountpoint))
 
     async def copies_size(self, volume: LocalVolume) -> int:
-        """Return the bytes of our directories beside the volume's."""
+        """Return the bytes of disk space used by swarmpy's directories beside the volume's data directory."""
         found = await asyncio.to_thread(lambda: list(Path(volume.mountpoint).parent.glob("swarmpy-*/")))
         return sum([await files.disk_usage(directory) for directory in found])
 
@@ -250,13 +257,16 @@ class EngineVolumes:
                 await self._image_files.copy_folder(directory, files_of, container_id)
 
     async def kept_files(self, name: str, owner: str) -> tuple[str, ...]:
-        """Return the files that the last update of the image's files left as they were."""
+        """Return the files that the last update did not replace, although the image had changed them."""
         with volume_errors(f"read volume {name}"):
             directory = await self._own_directory(name)
             return await asyncio.to_thread(shipped.kept_files, directory, owner) if directory else ()
 
     async def _own_directory(self, name: str) -> Path | None:
-        """Return a volume's directory if it is on the Engine's file system, to which files can be renamed."""
+        """Return a volume's directory, or None unless it is on the Engine's file system.
+
+        Callers rename files into the directory, which works only within one file system.
+        """
         volume = await self._inspect(name)
         if volume is None or not _is_on_disk(volume):
             return None
@@ -351,7 +361,10 @@ class EngineVolumes:
                 await asyncio.to_thread(hostnames.write, directory, records)
 
     async def _data_directory(self, source: str) -> Path | None:
-        """Return where a volume or bind source has its files even while no container mounts it."""
+        """Return the directory that has a volume's or bind source's files while no container mounts it.
+
+        Return None if there is no such directory.
+        """
         if source.startswith("/"):
             return Path(source)
         volume = await self._inspect(source)
@@ -368,7 +381,7 @@ class EngineVolumes:
         )
 
     async def write_mark(self, name: str, mark: Mark) -> None:
-        """Store a mark with the volume, unless a plugin provides that."""
+        """Store a mark with the volume. Do nothing if a plugin provides the volume."""
         volume = await self._client.request("GET", f"/volumes/{quote(name, safe='')}")
         if volume["Driver"] == "local":
             with volume_errors(f"mark volume {name}"):
@@ -418,10 +431,11 @@ class EngineVolumes:
                 logger.warning("cannot remove staging volume: volume=%s error=%s", name, error)
 
     async def remove_abandoned(self) -> None:
-        """Remove the staging volumes that no import in progress uses, and what probes of images left."""
+        """Remove the staging volumes that no import uses, and the containers of interrupted probes."""
         await self._image_files.remove_abandoned()
         for item in await self._list(label=[STAGING_LABEL]):
-            records = Path(item["Mountpoint"]).parent.glob(f"{copies.DIRECTORY}*.json")  # of a bind mount
+            # A staging volume with the record of a local copy holds the copy of a bind mount, and must stay.
+            records = Path(item["Mountpoint"]).parent.glob(f"{copies.DIRECTORY}*.json")
             if item["Name"] not in self._staging and not any(records):
                 await self.remove(item["Name"])
                 logger.info("abandoned staging volume removed: volume=%s", item["Name"])

@@ -34,7 +34,9 @@ _EXTRACT = (
 )  # fmt: skip
 _BLOCK_BYTES = 512
 _END_MARKER = re.compile(rb"block (\d+): \*\* Block of NULs \*\*")
-"""What --block-number prints at a proper end. Otherwise tar accepts an archive cut off between two files."""
+"""Matches what tar prints with --block-number when it reaches the archive's end marker. This must be checked,
+because tar also accepts an archive that is cut off between two files.
+"""
 _FAILURE = re.compile(rb": (Cannot|Wrote only) ")
 """Marks a failure to process a file. tar would carry on, and for an extended attribute even exit with 0."""
 _TAR_ADVICE = re.compile(r"\. Use \S+ option")
@@ -103,7 +105,10 @@ def _check_complete(output: bytes, data_end: int) -> None:
 
 
 async def disk_usage(directory: Path, *, apparent: bool = False) -> int:
-    """Return the bytes of disk space that the directory uses, or its files' lengths. Raises VolumeError."""
+    """Return the bytes of disk space that the directory uses. Raises VolumeError.
+
+    With `apparent`, return the sum of its files' lengths instead.
+    """
     unit = "--bytes" if apparent else "--block-size=1"
     async with run(directory, "du", "--summarize", unit, ".") as du:
         total = (await du.stdout.read()).partition(b"\t")[0]
@@ -119,7 +124,10 @@ def is_empty(directory: Path | int) -> bool:
 
 
 def is_placeholder(directory: Path) -> bool:
-    """Return whether a directory is immutable and empty. A mounted one is not read, as it may be frozen."""
+    """Return whether a directory is immutable and empty.
+
+    Only an immutable directory is read. Any other may have a frozen file system mounted on it.
+    """
     result = ctypes.create_string_buffer(_STATX_BYTES)
     if _libc.statx(_AT_FDCWD, bytes(directory), 0, 0, result):
         return False

@@ -1,4 +1,7 @@
-"""Creates the folders, committed files and links in a volume for a project's path. All functions block."""
+"""Creates folders, files from a git commit, and links in a volume that stands in for a project's path.
+
+All functions block.
+"""
 
 import fcntl
 import hashlib
@@ -14,13 +17,18 @@ from swarmpy.model import bundles
 from swarmpy.plan.agent.tasks.mounts import VolumeFolders
 
 _COMMIT = "/commit"
-"""The owner of the committed files' stamps. No service has this name."""
+"""The owner name under which the files from a git commit are stamped (see stamps.py). No service can have
+this name.
+"""
 _FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 """Running tasks may put links in the volume, so each directory is opened from its parent's descriptor."""
 
 
 def create(mountpoint: str, wanted: VolumeFolders) -> None:
-    """Add the missing folders, and leave alone whatever tasks have made of the others. Raises OSError."""
+    """Create the volume's missing folders. Whatever a task has put at a folder's path stays as it is.
+
+    A new, empty volume also gets its committed files and placeholders. Raises OSError.
+    """
     root = os.open(mountpoint, _FLAGS)
     try:
         fcntl.flock(root, fcntl.LOCK_EX)  # no other task may start while the files are incomplete
@@ -50,7 +58,11 @@ def update(volume: Path, wanted: VolumeFolders, mount_points: set[str]) -> None:
 
 
 def link(mountpoint: str, path: str, destination: str) -> None:
-    """Make `path` a symbolic link. A file with content is renamed, because a mount would only hide it."""
+    """Make `path` in the volume a symbolic link to `destination`.
+
+    An existing link or empty file is deleted. Anything else at that path is renamed and kept: the link stands
+    in for a mount, and a mount would only have hidden it.
+    """
     *parents, name = path.split("/")
     with ExitStack() as opened:
         root = os.open(mountpoint, _FLAGS)
@@ -86,7 +98,10 @@ def _open_path(root: int, names: list[str], wanted: VolumeFolders, opened: ExitS
 
 
 def _create_file(root: int, entry: bundles.Entry, wanted: VolumeFolders) -> None:
-    """Create a file that any user may write to: an empty one often stands for a log or a database."""
+    """Create a symbolic link, or a file that any user may write to.
+
+    Files are writable because an empty file is often a placeholder for a log or a database.
+    """
     *parents, name = entry.path.split("/")
     with ExitStack() as opened:
         directory = _open_path(root, parents, wanted, opened)
@@ -110,7 +125,10 @@ def _hand_over(directory: int, wanted: VolumeFolders) -> None:
 
 
 def create_for_scratch(path: Path) -> None:
-    """Create a folder of the node unless the path exists. Only the image knows which user will write."""
+    """Create the folder `path` on the node, with its parents, unless the path exists.
+
+    Any user may write to the new folder, because only the image knows which user the task will write as.
+    """
     for directory in (*reversed(path.parents), path):
         with suppress(FileExistsError):
             directory.mkdir()

@@ -1,7 +1,8 @@
 """Gets an image's files at the paths of its volumes, and applies them to volumes (see shipped.py).
 
-The Engine copies those files into the volumes of a new container, which need not run. That copy is on the
-volumes' file system, so files can be renamed from it.
+The files come from a probe: a container that is created from the image, but never started. The Engine copies
+the image's files into the probe's new volume. That copy is on the same file system as the other volumes, so
+files can be moved from it by renaming.
 """
 
 import asyncio
@@ -30,15 +31,15 @@ Operation = Callable[[Path | None, Path, str, str], None]
 
 
 class ImageFiles:
-    """Probes one image at a time."""
+    """Applies images' files to volumes. Only one probe container exists at a time."""
 
     def __init__(self, client: DockerClient) -> None:
         self._client = client
         self._lock = asyncio.Lock()
         self._locks = WeakValueDictionary[Path, asyncio.Lock]()
-        """By volume, because several tasks may start on one."""
+        """A lock for each volume, because several tasks may start on the same volume at once."""
         self._without_files: set[tuple[str, str]] = set()
-        """(image ID, path) for which no probe is needed."""
+        """The (image ID, path) pairs at which an image has no files, so that no probe is needed."""
 
     async def adopt(self, volume: Path, files_of: ImagePath) -> None:
         """Record an image's files in a volume, once. Raises EngineError or OSError."""
@@ -58,15 +59,19 @@ class ImageFiles:
             await asyncio.to_thread(folders.update, volume, wanted, await self._mount_points(wanted.volume))
 
     async def copy_folder(self, volume: Path, files_of: ImagePath, container_id: str) -> None:
-        """Replace the files of a volume that no task has written to with a container's. Raises EngineError or
-        OSError. A commit of the container has none of its mounts, which an archive of the folder would have.
+        """Replace a volume's files with those that a container has at `files_of.path`.
+
+        Does nothing if a task has written to the volume. The files are read from a commit of the container,
+        because an archive of the folder would also contain whatever is mounted inside it. Raises EngineError
+        or OSError.
         """
         await self.adopt(volume, files_of)
         if await asyncio.to_thread(shipped.is_written, volume):
             return
         old_image = (await self._client.request("GET", f"/containers/{container_id}/json"))["Image"]
         query = {"container": container_id}
-        body = {"Labels": {CLUSTER_LABEL: "", TASK_LABEL: ""}}  # or its probe would pass for the task
+        # Clear these labels, or the probe container would inherit them and be mistaken for the task's.
+        body = {"Labels": {CLUSTER_LABEL: "", TASK_LABEL: ""}}
         commit = await self._client.request(
             "POST", "/commit", query=query, body=body, read_timeout=None, slow=True
         )
@@ -89,7 +94,11 @@ class ImageFiles:
         return found
 
     async def _apply(self, operation: Operation, volume: Path, files_of: ImagePath) -> None:
-        """A cancellation would remove the probe under the thread, which would take its files for absent."""
+        """Run `operation` on the volume with the image's files, shielded from cancellation.
+
+        A cancellation would remove the probe container while the thread still reads its files. The thread
+        would then conclude that the image lacks those files.
+        """
         await asyncio.shield(self._probe_and_apply(operation, volume, files_of))
 
     async def _probe_and_apply(self, operation: Operation, volume: Path, files_of: ImagePath) -> None:
@@ -104,7 +113,8 @@ class ImageFiles:
                     if len(self._without_files) >= MAX_REMEMBERED:
                         self._without_files.clear()
                     self._without_files.add((image_id, path))
-                # An image may lack a named volume's folder, whose owner must then not become root.
+                # The image may have no folder at a named volume's path. The probe's empty folder belongs to
+                # root, and the volume must not get that owner.
                 found = None if is_empty and owner else source
                 await asyncio.to_thread(operation, found, volume, image_id, owner)
 

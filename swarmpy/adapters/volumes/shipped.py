@@ -1,7 +1,8 @@
 """Updates the files that an image has shipped into a volume, without touching what tasks have changed.
 
-stamps.py tells the two apart. Other tasks may use the volume meanwhile, so each step is atomic. After an
-interruption, an update to any image gives the right result. All functions block, and raise OSError.
+stamps.py tells shipped files from changed ones. Each step is atomic, because other tasks may use the volume
+during the update. If an update is interrupted, the next one gives the right result, even if it is to another
+image. All functions block, and raise OSError.
 """
 
 import os
@@ -33,7 +34,9 @@ _IMAGE = "image"
 _KEPT = "kept"
 _LEFTOVERS = "leftovers"
 _SPARED = "spared"
-"""Marks a volume with files that no image has any more. It stays data if its tasks delete their own."""
+"""The attribute that marks a volume which has kept files that the current image lacks. Such a volume still
+counts as written after its tasks have deleted their own files.
+"""
 _KEY_PATTERNS = ("*.key", "*.pem", "secret*")
 _MAX_NAMED = 16
 _DATABASE_MARKERS = databases.MARKER_FILES | {"CURRENT"}
@@ -55,7 +58,10 @@ def has_leftovers(volume: Path, owner: str) -> bool:
 
 
 def kept_files(volume: Path, owner: str = "") -> tuple[str, ...]:
-    """Return the paths within the volume of some files that stayed although its last image changed them."""
+    """Return the paths within the volume of files that were kept although the last image changed them.
+
+    At most `_MAX_NAMED` paths are recorded.
+    """
     return tuple(Stamps(owner).read(volume, _KEPT, list[str]) or ())
 
 
@@ -83,15 +89,18 @@ def update(
     removes: bool = True,
     mount_points: Set[str] = frozenset(),
 ) -> None:
-    """Give a volume the files of another image. This consumes `source`.
+    """Give a volume the files of another image. Files are moved out of `source`, so it cannot be used again.
 
-    Nothing is deleted from a volume that a task has written to, and its keys are not replaced: a Dockerfile
-    may generate new ones in each build, and the data needs the first. In any other volume, the files that the
-    new image lacks are removed, but without `removes` they stay for a task of the old one.
+    If a task has written to the volume, nothing is deleted from it, and its key files are not replaced. A
+    Dockerfile may generate new keys in each build, but the data needs the original ones.
+
+    In any other volume, the files that the new image lacks are removed. Without `removes`, they stay for now,
+    because a task of the old image may still need them.
     """
     stamps = Stamps(owner)
     run = _Update(stamps, volume, is_written(volume, owner), removes, mount_points)
-    if image_of(volume, owner) == image_id:  # only its leftovers are due
+    # If the volume has this image already, only the postponed removals remain to be done.
+    if image_of(volume, owner) == image_id:
         run.kept.update(kept_files(volume, owner))
     if source is not None:
         stamps.stamp_tree(source, source)
@@ -108,7 +117,11 @@ def update(
 
 @dataclass(slots=True)
 class _Update:
-    """One pass over a volume. `shipped` and `source` are the new image's, or None where it has nothing."""
+    """One pass over a volume.
+
+    In the methods, `shipped` and `source` are the new image's file or directory at the path that is being
+    updated, or None if the image has nothing there.
+    """
 
     stamps: Stamps
     volume: Path
@@ -127,7 +140,9 @@ class _Update:
         wanted = names_in(source) if source else set()
         listed = stamps.listed(directory)
         deleted = {name for name in wanted - present if checksum(name) in listed}
-        stamps.put_entries(directory, deleted)  # if this is cut short, what it removed must not look deleted
+        # List only the entries that tasks have deleted. If this update is interrupted, the entries that it
+        # has removed itself must not look as if a task had deleted them.
+        stamps.put_entries(directory, deleted)
         for name in sorted((present | wanted) - deleted):
             shipped = source / name if source and name in wanted else None
             if shipped and self._is_foreign_journal(directory, name, path):
@@ -175,7 +190,10 @@ class _Update:
                 entry.rmdir()
 
     def _leave_changed(self, entry: Path, path: str, old: Stamp | None, new: Stamp | None) -> None:
-        """Give a file that stays the new stamp, so that it follows the image again once they agree."""
+        """Keep a file that a task has changed, and record its path if the image has changed it too.
+
+        The file gets the new image's stamp, so that it is updated again once its content equals the image's.
+        """
         if (old and old.digest) != (new and new.digest) and not (new and new.matches(entry)):
             self._name(path)
         if old != new:
@@ -185,14 +203,17 @@ class _Update:
         self.kept.add(os.fsencode(path).decode(errors="replace"))
 
     def _has_journal(self, entry: Path, path: str, siblings: set[str]) -> bool:
-        """Return whether a database has changes in another file."""
+        """Return whether `entry` is an SQLite database with a journal or WAL that a task has written."""
         suffixes = (suffix for suffix in _SQLITE_JOURNALS if entry.name + suffix in siblings)
         return any(
             self.stamps.is_entry_written(entry.with_name(entry.name + one), path + one) for one in suffixes
         )
 
     def _is_foreign_journal(self, directory: Path, name: str, path: str) -> bool:
-        """Return whether the image's file is a journal that would corrupt a database of the tasks."""
+        """Return whether the image's file `name` is the SQLite journal of a database that a task has written.
+
+        Such a journal must not be added to the volume, because it would corrupt that database.
+        """
         database = name.rpartition("-")[0]
         if not (database and name.endswith(_SQLITE_JOURNALS) and os.path.lexists(directory / database)):
             return False
@@ -200,9 +221,11 @@ class _Update:
         return stamp is None or not stamp.matches(directory / database)
 
     def _replace(self, shipped: Path, entry: Path, old: Stamp, new: Stamp) -> None:
-        """Put a new version in the place of an unchanged file, with the owner and mode that a task gave that.
+        """Replace an unchanged file with the image's new version.
 
-        New content gets the present time, because caches such as Python's bytecode go by that.
+        If a task has set the file's owner or mode, the new version gets them too. If the content differs, the
+        file gets the current time as its modification time, because caches such as Python's bytecode use that
+        time to detect changes.
         """
         if replace(new, modified=old.modified) == old:
             return
@@ -216,7 +239,7 @@ class _Update:
 
 
 def _is_key(entry: Path, siblings: set[str]) -> bool:
-    """Return whether a file is named like a key, or like the certificate or public half of one beside it."""
+    """Return whether a file is named like a key, or like the certificate or public key of a key beside it."""
     if not entry.suffix and names_credential(entry.name) and not entry.lstat().st_mode & stat.S_IXUSR:
         return True
     names = {entry.name}

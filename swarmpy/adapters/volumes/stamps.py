@@ -1,10 +1,11 @@
-"""What an image has shipped into a volume, and whether tasks have changed it since.
+"""Records what an image has shipped into a volume, and detects whether tasks have changed it since.
 
-Each shipped entry has a stamp that says how the image had it, and each shipped directory lists its shipped
-entries. Both are attributes (see attributes.py). Services can share a named volume, so each has its own.
+Each shipped entry has a stamp that describes the entry as it was in the image. Each shipped directory also
+has a list of its shipped entries. Both are stored as attributes (see attributes.py). Each service has its own
+stamps and lists, because services can share a named volume.
 
 Each directory is opened from its parent without following links, and its entries are reached through that
-descriptor. A `path` is that of an entry within its volume. All functions block, and raise OSError.
+descriptor. A `path` argument is an entry's path within its volume. All functions block, and raise OSError.
 """
 
 import errno
@@ -25,21 +26,23 @@ from swarmpy.adapters.volumes import attributes
 _STAMP = "stamp"
 _ENTRIES = "entries"
 _MAX_ENTRIES, _MAX_SHARED_ENTRIES = 600, 150
-"""A longer list could leave ext4 no room for a directory's other attributes, or those of other services."""
+"""The most entries that a directory's list may have: in an image's own volume, and in a named volume. On
+ext4, a longer list could leave no room for the directory's other attributes, or for other services' lists.
+"""
 
 Access = tuple[int, int, int]
 """Owner, group and mode, which includes the file's type."""
 
 
 class Stamp(msgspec.Struct, frozen=True, array_like=True):
-    """How an image had an entry. It is small enough to be stored in the inode."""
+    """Describes an entry as it was in the image. A stamp is small enough to be stored in the inode."""
 
     access: Access
     size: int = 0
     modified: int = 0
     digest: bytes = b""
     place: int | None = None
-    """The checksum of its path, which tells a renamed file. None for a file with several names."""
+    """The checksum of the file's path, which reveals that it was renamed. None for a file with hard links."""
 
     def matches(self, entry: Path) -> bool:
         """Return whether a file has this content."""
@@ -49,7 +52,10 @@ class Stamp(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Stamps:
-    """The attributes of one service. `owner` is its name, or "" in a volume that only its image declares."""
+    """The stamps and other attributes that belong to one service.
+
+    `owner` is the service's name, or "" in a volume that only the image declares.
+    """
 
     owner: str = ""
 
@@ -58,7 +64,10 @@ class Stamps:
         return attributes.read(entry, self._attribute(name), kind)
 
     def write(self, entry: Path, name: str, value: object) -> None:
-        """Set one of the owner's attributes. On a file system that has none, all files count as written."""
+        """Set one of the owner's attributes.
+
+        On a file system that does not support attributes, all files count as written.
+        """
         attributes.write(entry, self._attribute(name), value)
 
     def write_list(self, directory: Path, name: str, values: Sequence[object]) -> None:
@@ -78,7 +87,7 @@ class Stamps:
         return self.read(entry, _STAMP, Stamp)
 
     def at(self, entry: Path, path: str) -> Stamp | None:
-        """Return a file's stamp, unless a task has moved it to `path`."""
+        """Return the stamp of the file at `path`, or None if it has none or a task has moved it there."""
         stamp = self.of(entry)
         return stamp if stamp is not None and stamp.place in (None, checksum(path)) else None
 
@@ -97,15 +106,20 @@ class Stamps:
         return self.read(directory, _ENTRIES, set[int]) or set()
 
     def put_entries(self, directory: Path, names: Iterable[str]) -> None:
-        """Record a directory's shipped entries. If they do not fit, the next image restores deleted ones."""
+        """Record a directory's shipped entries.
+
+        If there are too many, an empty list is recorded. Deletions are then not detected, so the next image
+        update brings back the entries that tasks have deleted.
+        """
         checksums = sorted(map(checksum, names))
         fits = len(checksums) <= (_MAX_SHARED_ENTRIES if self.owner else _MAX_ENTRIES)
         self.write_list(directory, _ENTRIES, checksums if fits else [])
 
     def stamp_tree(self, source: Path, target: Path, path: str = "") -> None:
-        """Record in the directory `target` what `source` holds. They may be the same.
+        """Stamp the entries of the directory `target` as `source` has them.
 
-        A named volume may have been filled by an earlier image, so what it lacks does not count as deleted.
+        The two may be the same directory. In a named volume, an entry that `target` lacks does not count as
+        deleted, because an earlier image may have filled that volume.
         """
         names = names_in(source)
         for name in names:
@@ -130,14 +144,17 @@ class Stamps:
         return bool(missing)
 
     def is_entry_written(self, entry: Path, path: str) -> bool:
-        """Like `is_written`, for an entry of any type. No task wrote what another service's image shipped."""
+        """Like `is_written`, for an entry of any type.
+
+        A file that matches any service's stamp counts as unwritten, because an image has shipped it.
+        """
         try:
             found = entry.lstat()
             if stat.S_ISDIR(found.st_mode):
                 with attributes.opened(entry) as directory:
                     return self.is_written(directory, path)
             stamps = (one for one in _all_stamps(entry).values() if one.place in (None, checksum(path)))
-        except FileNotFoundError, NotADirectoryError:  # a task is at work
+        except FileNotFoundError, NotADirectoryError:  # a task has just removed or replaced it
             return True
         if stat.S_ISSOCK(found.st_mode) or stat.S_ISFIFO(found.st_mode):
             return False
