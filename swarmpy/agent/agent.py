@@ -60,7 +60,9 @@ DESCRIBE_INTERVAL = 20.0
 DESCRIBE_RETRY_INTERVAL = 0.5
 """Seconds between attempts until the first read succeeds."""
 HOST_POLL_TIMEOUT = 1.0
-"""Seconds that the first session waits for the host's usage, which saves a second write of the node."""
+"""Seconds for which the first session waits for the first reading of the host's usage. The reading can then
+be part of the node's first description, which saves a second write of the node object.
+"""
 WIPE_TIMEOUT = 60.0
 """Seconds that a leaving node waits for its containers to stop before it force-removes them."""
 
@@ -187,7 +189,7 @@ class Agent:
         return self._session.unknown_node_error
 
     def serve_streams(self, handlers: Iterable[Handler]) -> None:
-        """Serve further kinds of streams, which need none of the agent's parts."""
+        """Serve additional kinds of streams, whose handlers need none of the agent's parts."""
         self._streams.add(handlers)
 
     def metrics(self, manager: ManagerMetrics | None) -> NodeMetrics:

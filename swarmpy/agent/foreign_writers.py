@@ -1,6 +1,7 @@
 """Keeps the node's list of foreign writers current; see plan/volumes/foreign.py.
 
-The Engine is asked only after an event of a foreign container, so a node that runs only tasks pays nothing.
+The list is read again only after an event of a container that is not one of the cluster's tasks, or after
+events may have been lost. So it costs nothing on a node that runs only tasks.
 """
 
 import asyncio
@@ -19,9 +20,11 @@ logger = logging.getLogger(__name__)
 
 READ_TIMEOUT = 5.0
 MIN_INTERVAL = 1.0
-"""Seconds between two readings. Each change is a Raft log write."""
+"""Minimum seconds between two readings of the list, because each change is written to the Raft log."""
 RESUBSCRIBE_TIME = 3.0
-"""Seconds after which the Engine's events are received again, if it runs."""
+"""Seconds after a disconnection within which the worker receives the Engine's events again, provided that the
+Engine runs.
+"""
 
 
 class ForeignWriters(AgentPart):
@@ -39,13 +42,13 @@ class ForeignWriters(AgentPart):
         return replace(description, foreign_writers=self._writers)
 
     def on_engine_event(self, event: EngineEvent, /) -> None:
-        """Read again if a foreign container has started or ended."""
+        """Schedule a new reading if a container that is not a task of the cluster started or ended."""
         is_foreign = event.labels.get(CLUSTER_LABEL) != self._cluster_id
         if is_foreign and event.action in ("start", "kill", "die", "destroy"):
             self._stale.set()
 
     def engine_disconnected(self) -> None:
-        """Read again, because events are lost meanwhile."""
+        """Schedule a new reading, because events are lost until the worker has subscribed again."""
         asyncio.get_running_loop().call_later(RESUBSCRIBE_TIME, self._stale.set)
 
     async def run(self) -> None:
@@ -56,7 +59,10 @@ class ForeignWriters(AgentPart):
             await asyncio.sleep(MIN_INTERVAL)
 
     async def read(self) -> None:
-        """Ask the Engine. If that fails, the last answer stays, and `run` asks again."""
+        """Read the foreign writers from the Engine.
+
+        If that fails, the last list stays in use, and `run` tries again.
+        """
         self._stale.clear()
         try:
             async with asyncio.timeout(READ_TIMEOUT):

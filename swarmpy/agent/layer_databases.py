@@ -15,7 +15,9 @@ from swarmpy.streams.task_group import TaskGroup
 logger = logging.getLogger(__name__)
 
 REPLY_TIMEOUT = 25.0
-"""Seconds after which a manager gets what has been found. One slow container must not hide the others."""
+"""Seconds after which the reply is sent with the results so far, so that one slow container does not cost the
+manager the results of the others.
+"""
 
 
 class DatabaseSearch:
@@ -29,7 +31,7 @@ class DatabaseSearch:
         self._container_of = container_of
 
     def handler(self) -> Handler:
-        """Return the handler of the call that it serves."""
+        """Return the stream handler for the `SEARCH` call."""
         return answer(SEARCH, self._search)
 
     async def _search(self, request: Request) -> Reply:

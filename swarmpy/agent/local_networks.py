@@ -1,4 +1,7 @@
-"""Tells a manager which names a new cluster network cannot have on this node."""
+"""Tells a manager which network names are taken by this node's own Engine networks.
+
+A new cluster network cannot have such a name.
+"""
 
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.streams.local_networks import FIND, Names
@@ -7,7 +10,7 @@ from swarmpy.streams.calls import Handler, answer
 
 
 def handler(engine: Engine) -> Handler:
-    """Return the handler of the call."""
+    """Return the stream handler for the `FIND` call."""
 
     async def find(request: Names) -> Names:
         try:

@@ -34,20 +34,24 @@ class LocalState:
     task_containers: list[ObservedContainer] = field(default_factory=list)
     """The last listing of the cluster's containers."""
     served_volumes: frozenset[str] = frozenset()
-    """The replicated volumes on which tasks may start. The part that mounts them writes this."""
+    """The replicated volumes on which tasks may start. The agent part that mounts them writes this field."""
     has_frozen_volume: bool = False
-    """Whether writes to any of them are waiting for the other copy."""
+    """Whether writes to any of the `served_volumes` are waiting for the copy on the other node."""
     builds: list[Callable[[str], None]] = field(default_factory=list)
-    """For each running build, oldest first, what ends it with a reason. Whoever calls one removes it."""
+    """For each running build, oldest first, a function that ends the build and takes the reason. Whoever
+    calls such a function also removes it from the list.
+    """
     has_suspect_disk: bool = False
-    """Whether a test write to a disk has just failed or is late. That is not yet a failure of the disk."""
+    """Whether a test write to a disk has just failed or is late. The disk does not count as failed yet."""
 
     standalone_sandboxes: dict[str, Sandbox] = field(default_factory=dict)
     """Network namespaces of running standalone containers, by ID."""
     standalone_upstreams: dict[str, tuple[str, ...]] = field(default_factory=dict)
     """Upstream DNS servers configured for standalone containers, by ID."""
     standalone_polled_at: float = -1.0
-    """Event loop time at which their last successful poll began; negative before the first."""
+    """Event loop time at which the last successful poll of standalone containers began. It is negative before
+    the first poll.
+    """
 
     @contextmanager
     def running_build(self, end: Callable[[str], None]) -> Iterator[None]:
@@ -78,7 +82,7 @@ class LocalState:
         ]
 
     def running_tasks(self) -> list[RunningTask] | None:
-        """Return the tasks that are serving and are meant to, or None if that is not known yet."""
+        """Return the tasks that are running and should keep running, or None if that is not known yet."""
         if self.task_sandboxes is None and not self.tasks:
             return None
         containers = () if self.tasks_complete else self.task_containers

@@ -141,7 +141,9 @@ class LogSender:
                 async for frame in self._frames(*found, query):
                     await _put(source, task, frame)
             else:
-                await self._engine.version()  # report an outage, during which no container is known
+                # No container is known during an Engine outage. This call then raises, so that the outage is
+                # reported.
+                await self._engine.version()
         except EngineError as error:
             logger.info("cannot read task logs: task=%s error=%s", task, error)
             problem = f"cannot read the logs of task {task}: {error}"
@@ -177,7 +179,8 @@ class LogSender:
                 return
             tail = query.tail
             query = replace(query, follow=False, tail=-1, until=run.until)
-            if tail > 0:  # the Engine would count the lines of later tasks
+            # Apply `tail` here, because the Engine would also count the lines of the container's later tasks.
+            if tail > 0:
                 surplus = -tail
                 async for _ in self._engine.logs(container.id, query):
                     surplus += 1
@@ -202,7 +205,10 @@ class LogSender:
         return end
 
     async def _surviving_run(self, task: str) -> tuple[Container, Run] | None:
-        """Return the task's run if it goes on: an Engine restart ends all log streams."""
+        """After a log stream has ended, return the task's container and run if the task is still running.
+
+        An Engine restart ends all log streams, even those of containers that keep running.
+        """
         await asyncio.sleep(RETRY_INTERVAL)
         found = await self._wait_for_run(task)
         if found is None or found[0].task_id != task:

@@ -80,7 +80,7 @@ def running_sandboxes(
 
 
 def running_task(container: ObservedContainer) -> RunningTask:
-    """Return what a container tells about its task: all but the template and the endpoint spec."""
+    """Reconstruct a running task from its container. The template and the endpoint spec are left empty."""
     labels = container.labels
     slot = labels.get(TASK_NAME_LABEL, "").rpartition(".")[0].rpartition(".")[2]
     networks = tuple(

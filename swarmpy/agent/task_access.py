@@ -28,7 +28,9 @@ from swarmpy.streams import tunnel
 from swarmpy.streams.calls import Handler
 
 KEEPALIVE_INTERVAL = 2.0
-"""Seconds between empty messages. They tell a handler that is not reading when the stream has closed."""
+"""Seconds between empty messages on a stream. They let a handler that is not reading notice that the stream
+has closed.
+"""
 THAW_POLLS, THAW_INTERVAL = 75, 0.2
 """How long an exec waits for a paused container: 15 s, which outlasts a snapshot's longest freeze."""
 
@@ -133,7 +135,11 @@ class TaskStreams:
 
     @asynccontextmanager
     async def _placeholders(self, params: ts.RequestParams) -> AsyncIterator[None]:
-        """Supply the bind sources that were deleted when the task ended: a copy mounts all of them."""
+        """Provide placeholders for the bind sources that were deleted when the task ended.
+
+        They are needed to copy files to or from a stopped container, because the Engine mounts all of its
+        bind sources to do that.
+        """
         with ExitStack() as stack:
             target = params.target
             is_copy = params.operation.startswith("archive.")

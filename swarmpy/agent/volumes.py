@@ -36,7 +36,7 @@ CLEANUP_RETRY_INTERVAL = 5.0
 EXPIRY_INTERVAL = 3600.0
 """Seconds between searches for volumes that have expired."""
 PROGRESS_INTERVAL = 0.2
-"""Minimum seconds between the byte counts of a pass."""
+"""Minimum seconds between two progress reports during a pass of an incremental copy."""
 
 
 class VolumeStreams:
@@ -71,7 +71,10 @@ class VolumeStreams:
             await asyncio.sleep(CLEANUP_RETRY_INTERVAL)
 
     async def remove_expired(self) -> None:
-        """Keep removing the volumes whose mark has expired. A task that takes one over marks it again."""
+        """Periodically remove the unused volumes whose mark has expired.
+
+        A task that takes such a volume over writes a new mark, which keeps the volume from expiring.
+        """
         while True:
             await asyncio.sleep(EXPIRY_INTERVAL)
             try:
@@ -117,7 +120,8 @@ class VolumeStreams:
                 f"volume {volume.name} is in use by container {', '.join(users)}: remove that first"
             )
         for container in volume.containers:
-            await self._engine.remove(container.id, keep_volumes=True)  # its image's may be kept
+            # Keep the container's other volumes: those that its image declares may hold data that must stay.
+            await self._engine.remove(container.id, keep_volumes=True)
         await self._volumes.remove(volume.name)
         logger.info("volume removed: volume=%s", volume.name)
         return DONE
@@ -194,7 +198,7 @@ async def check_target(volumes: Volumes, params: vs.ImportParams, *, idle: bool)
 
 
 async def commit(volumes: Volumes, channel: Channel, staged: StagedVolume, params: vs.ImportParams) -> None:
-    """Report the staged files, and make them the volume's content if the manager says so."""
+    """Tell the manager that the files are staged, and make them the volume's content if it says so."""
     await channel.send({"staged": True})
     if (await channel.recv()).get("commit"):
         await check_target(volumes, params, idle=True)
@@ -223,7 +227,10 @@ class _ChannelLink:
 
 
 async def _passes(channel: Channel) -> AsyncIterator[vs.Pass]:
-    """Yield the passes that the manager asks for, up to the last, and confirm each when it has run."""
+    """Yield each pass that the manager asks for, and confirm it to the manager once the caller has run it.
+
+    `Pass.VERIFY` is the last pass.
+    """
     await channel.send({"ready": True})
     kind = None
     while kind is not vs.Pass.VERIFY:

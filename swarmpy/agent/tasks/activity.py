@@ -1,6 +1,6 @@
 """Measures for how long a starting task has done no work (see `plan.agent.tasks.migration`).
 
-Nothing is persisted, so after a restart of the daemon the time begins again.
+Nothing is persisted, so the idle time starts from zero again after a restart of the daemon.
 """
 
 import asyncio
@@ -26,11 +26,16 @@ from swarmpy.streams.calls import Handler, answer
 MIN_INTERVAL = 5.0
 """Seconds between two readings of one container."""
 NEWS_LIFETIME = 3 * INTERVAL
-"""Seconds for which the leader's word on a task's dependencies holds. Without it, they count as working."""
+"""Seconds for which the leader's report on the idle time of a task's dependencies is valid. Without a valid
+report, the dependencies count as working.
+"""
 
 
 class ActivityMonitor:
-    """Takes its readings along with the worker's container listings, and serves the leader's calls."""
+    """Reads the CPU and disk totals of containers whenever the worker lists them.
+
+    It also serves the leader's calls, which ask for such totals and report the idle times of dependencies.
+    """
 
     def __init__(self, sockets: Sockets, container_of: Callable[[str], Container | None]) -> None:
         self._sockets = sockets
@@ -40,7 +45,7 @@ class ActivityMonitor:
         self._news_expire_at = 0.0
 
     async def update(self, containers: Iterable[Container]) -> None:
-        """Read those of the containers that are due, and forget all others."""
+        """Take a reading of each of `containers` that is due for one, and forget all other containers."""
         now = asyncio.get_running_loop().time()
         keys = [(one.id, one.pid) for one in containers if one.alive and one.pid]
         self._idle = {key: self._idle.get(key, IdleTime()) for key in keys}
@@ -49,7 +54,7 @@ class ActivityMonitor:
                 self._idle[key] = idle.after(now, await self._sockets.activity(key[1]))
 
     def annotate(self, container: Container) -> Container:
-        """Return the container with its idle time up to the last reading, and that of its dependencies."""
+        """Return the container with its idle time as of the last reading, and that of its dependencies."""
         idle = self._idle.get((container.id, container.pid))
         if idle is None:
             return container

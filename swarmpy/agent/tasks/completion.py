@@ -1,8 +1,8 @@
 """Watches the tasks that may complete (see `plan.orchestrator.completion`) for listeners and signals.
 
-An exit is a process's own only if the Engine's events were being read when it happened, and none told of a
-signal. So the watch goes on after a restart of the daemon or the Engine, but an exit during one is not known
-to be the end of its work.
+A process counts as having exited by itself only if the Engine's events were being read when it exited, and no
+event reported a signal to it. Watching resumes after a restart of the daemon or of the Engine. But a process
+that exits during such a restart is not known to have finished its work.
 """
 
 import asyncio
@@ -19,15 +19,16 @@ from swarmpy.ports import NodeClock, Sockets
 
 MIN_INTERVAL, MAX_INTERVAL = 0.25, 600.0
 INTERVAL_SHARE = 1 / 16
-"""The seconds between checks for a listener grow with the process's age: servers listen early, and workers
-never do.
+"""The interval between checks for a listener is this share of the process's age, within the limits above.
+Checks can become rare, because a server starts to listen early, and a background worker never does.
 """
 
 
 class CompletionMonitor:
-    """`container_of` finds a task's container in the last listing, and `wake` requests a new plan.
+    """Finds out whether a task has listened on a socket, and whether its process has exited by itself.
 
-    Times are the event loop's.
+    `container_of` finds a task's container in the last listing, and `wake` requests a new plan. Times are
+    those of the event loop.
     """
 
     def __init__(
@@ -42,9 +43,9 @@ class CompletionMonitor:
         self._container_of = container_of
         self._wake = wake
         self._watches: dict[str, asyncio.Task[None]] = {}
-        """By task ID. A watch is done once its task has listened."""
+        """By task ID, the asyncio task that polls for a listener. It ends once it has found one."""
         self._witnessed: dict[str, float] = {}
-        """By container ID, since when its events have been read without a gap."""
+        """By container ID, a time since which the container's events have been read without interruption."""
         self._signalled: dict[str, float] = {}
         self._blind_until = -inf
 
@@ -60,12 +61,16 @@ class CompletionMonitor:
         self._signalled[container_id] = asyncio.get_running_loop().time()
 
     def record_gap(self, seconds: float = inf) -> None:
-        """Record that for so long, a process may be stopped without an event."""
+        """Record that events may be missed for the next `seconds`, so that a signal could go unnoticed."""
         self._blind_until = max(self._blind_until, asyncio.get_running_loop().time() + seconds)
         self._witnessed.clear()
 
     def record_listing(self, containers: Sequence[Container], requested_at: float) -> None:
-        """Take up the processes that have outlived the last gap, and forget removed containers."""
+        """Record a container listing that was requested at `requested_at`, and forget removed containers.
+
+        If the listing was requested after the last interruption of events, its running containers count as
+        watched from then on.
+        """
         listed = {one.id for one in containers}
         for known in (self._witnessed, self._signalled):
             for key in [key for key, at in known.items() if key not in listed and at < requested_at]:
@@ -84,7 +89,7 @@ class CompletionMonitor:
                 self._watches[one.task_id] = asyncio.create_task(watch, name="completion")
 
     def annotate(self, container: Container) -> Container:
-        """Return the container with what has been seen of it."""
+        """Return the container with `has_listened` or `is_own_exit` set, if either has been observed."""
         if (watch := self._watches.get(container.task_id)) is not None and watch.done():
             return replace(container, has_listened=True)
         if container.alive or container.id not in self._witnessed or container.id in self._signalled:

@@ -127,7 +127,11 @@ class TaskExecutor:
         return ""
 
     async def _take_over(self, action: TakeOver) -> None:
-        """The name comes last, so a container that has it has the connections too."""
+        """Prepare an earlier task's exited container to be started again by this task.
+
+        The container is renamed last. So a container that has the new name has its new network connections
+        too.
+        """
         container = await self._engine.inspect(action.container_id)
         if container.state != "exited":
             raise EngineError(f"the container is {container.state}")
@@ -150,10 +154,11 @@ class TaskExecutor:
                 container.id, connection.network, connection.options, connection.aliases
             )
         if action.bridge is not None and container.error and not container.networks:
-            await self._engine.connect(container.id, "bridge", action.bridge)  # Engine 29 has dropped it
+            # Engine 29 has disconnected the container after its failed start.
+            await self._engine.connect(container.id, "bridge", action.bridge)
         if container.name != action.name:  # the reply to an earlier request may have been lost
             await self._engine.rename(container.id, action.name)
-        self._untried.add(container.id)  # an error that it has is an earlier task's
+        self._untried.add(container.id)  # if the container has an error, that is from an earlier task's start
 
     async def _start(self, action: Start) -> None:
         await self._mark_volumes(action.marks)
@@ -166,7 +171,10 @@ class TaskExecutor:
             await self._engine.start(action.container_id)
 
     async def _update_image_files(self, action: Start) -> None:
-        """Bring the volumes up to date. If that fails, so does the task: it would run old code."""
+        """Bring the image's files in the task's volumes up to date.
+
+        If that fails, the task fails too, because it would otherwise run old code.
+        """
         followed = action.followed
         if self._volumes is None or not (action.kept or followed.volumes):
             return
@@ -184,10 +192,12 @@ class TaskExecutor:
             raise EngineError(str(error)) from None
 
     async def _needs_start(self, action: Start) -> bool:
-        """Return False if a container that was taken over has run since the listing.
+        """Return whether the container must still be started.
 
-        Raises a conflict if a start of it has failed unnoticed: its reply was lost, or went to an earlier
-        daemon. Engine 29 would run it without its networks.
+        The result is False if a container that was taken over has run since the last listing.
+
+        Raises EngineError with `conflict` if an earlier start has failed unnoticed, because the reply was
+        lost or went to an earlier daemon. Engine 29 would start such a container without its networks.
         """
         if action.container_id in self._untried:
             self._untried.remove(action.container_id)
@@ -211,7 +221,8 @@ class TaskExecutor:
         if self._volumes is None:
             return
         for name in action.discarded:
-            with suppress(EngineError):  # in use, which the Engine too would ignore
+            # The volume may still be in use. The Engine ignores that too when it removes a container.
+            with suppress(EngineError):
                 await self._volumes.remove(name)
         for item in (item for item in action.kept if item.mark.until):
             with suppress(EngineError, VolumeError):
@@ -281,7 +292,7 @@ class TaskExecutor:
             raise EngineError(f"cannot set up the task's secrets, configs or API socket: {error}") from None
 
     async def _complete_mounts(self, action: Start, mounts: Mounts) -> None:
-        """Prepare the mounts again, now that the container's volumes exist, also those of its image."""
+        """Prepare the mounts again, now that all of the container's volumes exist, including its image's."""
         if mounts.bundles:
             declared = (await self._engine.inspect(action.container_id)).image_volumes
             mounts = replace(mounts, mount_points=(*mounts.mount_points, *((path, "") for path in declared)))
@@ -321,7 +332,11 @@ class TaskExecutor:
 
 
 async def _prepare_storage(volumes: Volumes, action: Create) -> None:
-    """Make the node's volumes and folders what a new container needs."""
+    """Prepare the node's volumes and folders for a new container.
+
+    Raises MissingVolumesError if a volume that the task expects is gone. Removes the volumes that must be
+    created again with other options, and creates the scratch folders.
+    """
     if gone := [name for name in action.expected_volumes if not await volumes.exists(name)]:
         raise MissingVolumesError(tuple(gone))
     for wanted in action.definitions:

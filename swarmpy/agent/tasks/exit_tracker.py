@@ -17,7 +17,9 @@ OUTAGE_TIMEOUT = 15.0
 real exit status.
 """
 FINITE_OUTAGE_TIMEOUT = 180.0
-"""The same for finite tasks, whose finished work would be repeated. Long enough for an Engine upgrade."""
+"""Like `OUTAGE_TIMEOUT`, for finite tasks. It is long enough for an Engine upgrade, because a finite task
+whose exit status is lost would repeat its finished work.
+"""
 ADOPTED_START_DELAY = 1.0
 """Seconds before starting a container created by a previous run of the daemon. That run may have requested
 the start already, and a container that had exited by then would run twice.
@@ -25,8 +27,8 @@ the start already, and a container that had exited by then would run twice.
 DRIVER_RETRY_TIMEOUT = 30.0
 """Seconds for which the Engine retries its network driver, which is this daemon."""
 DRIVER_FIRST_RETRY = 1.0
-"""Seconds before its first retry. The delays double, so the next retry is at most this long plus the start's
-age away.
+"""Seconds before the Engine's first retry of its network driver. The delays double, so the next retry comes
+at most this long plus the age of the start from now.
 """
 CREATED_TTL = 300.0
 """Seconds after which a container that this process created, but that is not listed, is forgotten."""
@@ -43,14 +45,15 @@ class ExitTracker:
         awaits_restart: Callable[[Container], bool] = lambda _container: False,
     ) -> None:
         """`refresh` requests a listing. `start_age` returns the seconds since a task's start began, or 0.
-        `awaits_restart` tells the exited containers that a task has taken over and not yet started.
+
+        `awaits_restart` returns whether a task has taken an exited container over, and has yet to start it.
         """
         self._awaits_restart = awaits_restart
         self._sockets = sockets
         self._refresh = refresh
         self._start_age = start_age
         self._created: dict[str, float] = {}
-        """Creation times of this process's containers, which a listing that began earlier omits."""
+        """By ID, when this process created a container. A listing that began earlier omits that container."""
         self._start_not_before: dict[str, float] = {}
         """Earliest start time of each unstarted container that another process created."""
         self._seen_alive: frozenset[str] = frozenset()

@@ -21,8 +21,8 @@ MAX_OUTPUT = 200
 class HookRunner:
     """Runs each hook of a task once in its container, however often the daemon restarts.
 
-    A hook's exec instance is in the task journal before it starts, so a later attempt follows that one.
-    `save` writes the changed `tasks` to the journal.
+    The ID of a hook's exec instance is written to the task journal before the hook starts. A later attempt
+    waits for that instance instead of creating another. `save` writes the changed `tasks` to the journal.
     """
 
     def __init__(
@@ -33,11 +33,13 @@ class HookRunner:
         self._save = save
 
     async def run(self, task_id: str, container_id: str, name: str, hook: Hook) -> str:
-        """Return how the hook failed, or "". Waits while the container is paused, as for a snapshot.
+        """Run a hook, and return how it failed, or "" if it succeeded.
 
-        `name` tells it from the task's other hooks. Raises EngineError if the Engine or the container has
-        stopped. A hook whose exit code the Engine has lost has not failed: a restart of the daemon can lose
-        it, and must not cost a task.
+        `name` distinguishes the hook from the task's other hooks. While the container is paused, as during a
+        snapshot, this waits. Raises EngineError if the Engine or the container has stopped.
+
+        If the Engine has lost the hook's exit code, the hook counts as successful. A restart of the daemon
+        can cause that loss, and such a restart must not make a task fail.
         """
         while True:
             try:
@@ -73,7 +75,10 @@ class HookRunner:
 
 
 async def run_pre_stop(runner: HookRunner, action: Stop) -> None:
-    """Run the hooks in order, until one fails. That is only logged, because the container must stop."""
+    """Run the `pre_stop` hooks in order, until one fails.
+
+    A failure is only logged, because the container must stop in any case.
+    """
     failure = ""
     try:
         async with asyncio.timeout(action.hook_timeout):
@@ -92,7 +97,7 @@ async def run_pre_stop(runner: HookRunner, action: Stop) -> None:
 
 
 class PostStartHooks:
-    """Runs one hook at a time for each task, beside its readiness checks.
+    """Runs `post_start` hooks, one at a time for each task, in parallel with the task's readiness checks.
 
     `on_end` gets the hook and its error, or "". `refresh` requests a container listing and a new plan.
     """
@@ -111,7 +116,10 @@ class PostStartHooks:
         self._running: dict[str, asyncio.Task[None]] = {}
 
     def start(self, action: RunHook) -> None:
-        """Start the hook, unless it runs. It ends with its container at the latest."""
+        """Start the hook, unless a hook of the same task is running.
+
+        The hook ends at the latest when its container does.
+        """
         if action.key not in self._running:
             self._running[action.key] = asyncio.create_task(self._execute(action), name="post-start")
 
@@ -125,7 +133,9 @@ class PostStartHooks:
             with suppress(EngineError):  # the next plan tries again if the container still runs
                 name = f"post_start {action.number}"
                 outcome = await self._runner.run(action.key, action.container_id, name, action.hook)
-                if outcome:  # the hook may have been killed by the container's own exit, which then counts
+                # The container's own exit may have killed the hook. Give that exit time to show, so that it
+                # is reported instead of the hook's failure.
+                if outcome:
                     await asyncio.sleep(RETRY_INTERVAL)
                 if not outcome or (await self._engine.inspect(action.container_id)).pid:
                     self._on_end(action, outcome and f"post_start hook {action.number} {outcome}")

@@ -1,7 +1,8 @@
-"""Remembers the tasks that need nothing, so that a pass of the worker plans only the others.
+"""Remembers the settled tasks, which need no action, so that a pass of the worker plans only the others.
 
-A task that has started is planned from its record, its container and a few conditions of the node. The
-monitors add to a container only while a plan awaits something, and such a task is not settled.
+The plan for a started task depends on the task's record, its container and a few conditions of the node.
+While those are unchanged, so is the plan. The worker's monitors annotate a container only while its plan is
+waiting for something, and a task with such a plan is not settled.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -15,7 +16,7 @@ MAX_AGE = 10.0
 
 
 class SettledTasks:
-    """Forgetting a task must never change a plan, only its cost."""
+    """A cache of the settled tasks. Dropping an entry must never change a plan, only the cost of planning."""
 
     def __init__(self) -> None:
         self._known: dict[str, tuple[str, LocalTask, Container]] = {}
@@ -26,7 +27,11 @@ class SettledTasks:
     def unchanged(
         self, now: float, tasks: Mapping[str, LocalTask], listed: Iterable[Container], conditions: object
     ) -> dict[str, str]:
-        """Return `WorkerState.settled`. `conditions` is what else the plan of a started task reads."""
+        """Return the tasks that are still settled, as task IDs by container ID (`WorkerState.settled`).
+
+        `conditions` is everything else that the plan of a started task depends on. If it has changed, no task
+        is settled.
+        """
         if now >= self._expires_at or conditions != self._conditions:
             self._expires_at = now + MAX_AGE
             self._conditions = conditions
@@ -42,7 +47,7 @@ class SettledTasks:
         return {container_id: key for container_id, (key, _, _) in self._known.items()}
 
     def record(self, state: WorkerState, listed: Sequence[Container], actions: Iterable[Action]) -> None:
-        """Add the tasks that have one container, and for which the plan of `state` has no action."""
+        """Record as settled each started task that has exactly one container and needs no action."""
         skipped = {*state.in_flight, *state.settled.values(), *(action.key for action in actions)}
         planned: dict[str, list[Container]] = {}
         for container in listed:

@@ -190,7 +190,9 @@ class Worker:
         self._containers: tuple[Container, ...] | None = None
         self._in_flight: dict[str, tuple[asyncio.Task[None], EngineAction]] = {}
         self._just_finished: set[str] = set()
-        """Keys whose action finished after the last poll began, which may therefore not show its result."""
+        """The keys of the actions that finished after the last poll began, so that the poll may not show
+        their results yet.
+        """
         self._just_created: dict[str, Container] = {}
         """New containers by task ID, kept until a poll includes them so that they can start at once."""
         self._empty = asyncio.Event()
@@ -300,9 +302,11 @@ class Worker:
         self.save_soon()
 
     def record_refusal(self, first_task_id: str, call: str) -> None:
-        """Report a call that a task's Docker socket has refused, if it is among the first.
+        """Report a call that a task's read-only Docker socket has refused.
 
-        The socket is known by the task for which its container was created.
+        Only the first `MAX_REFUSED_CALLS` different calls of a task are reported. `first_task_id` identifies
+        the socket: it is the task for which the container was created, and a later task may have taken that
+        over.
         """
         owners = (one.task_id for one in self._containers or () if one.first_task_id == first_task_id)
         key = next(owners, first_task_id)
@@ -493,8 +497,10 @@ class Worker:
         return node_local | {connection.network_id for action in creates for connection in action.connections}
 
     def _active_task_ids(self, containers: tuple[Container, ...]) -> set[str]:
-        """Return the IDs of the tasks that are running or may still run, and of the first tasks of their
-        containers, after which files and private networks are named.
+        """Return the IDs of the tasks that are running or may still run.
+
+        For each container that such a task has or may take over, the result also has the ID of the
+        container's first task. The container's files and private networks are named after that task.
         """
         wanted = {key for key, local in self.tasks.items() if local.status.state not in TERMINAL}
         active = wanted | self._in_flight.keys() | {one.task_id for one in containers if one.alive}
@@ -589,7 +595,9 @@ class Worker:
                 needs_poll = False
                 return
             if isinstance(action, Start) and action.reuse:
-                await self._save()  # or the next daemon could not tell this run's exit from the last one's
+                # Save first, or the next daemon could not tell this run's exit from that of the container's
+                # previous run.
+                await self._save()
             if isinstance(action, Stop) and action.hooks:
                 await run_pre_stop(self._hook_runner, action)
             self._record_result(action, await self._executor.execute(action))
@@ -660,7 +668,7 @@ class Worker:
             return
         if isinstance(action, TakeOver):
             logger.warning("cannot restart a container in place: task=%s error=%s", action.key, error)
-        if isinstance(action, InspectVolumes):  # that must not stop a task that runs
+        if isinstance(action, InspectVolumes):  # a failed inspection must not stop a running task
             self._update_task(action.key, inspected=Inspected((), action.is_final, (), action.followed))
         elif isinstance(action, StoreHostname):
             self._update_task(action.key, hostname_sources=action.sources)
@@ -713,7 +721,10 @@ class Worker:
         return in_place.awaits_start(self.tasks.get(container.task_id), container)
 
     def run_of(self, task_id: str) -> tuple[Container, in_place.Run] | None:
-        """Return the container in which the task runs or ran, which a later task may have, and when."""
+        """Return the container in which the task runs or ran, and the time span of the task's run in it.
+
+        A later task may have taken that container over. Return None if there is no such container.
+        """
         local = self.tasks.get(task_id)
         reused = local.status.reuse.container_id if local and local.status.reuse else ""
         for container in self._containers or ():
@@ -724,7 +735,7 @@ class Worker:
 
 
 def _may_be_cancelled(action: EngineAction) -> bool:
-    """Return whether an action can take long, and is of no use to a task that is to stop."""
+    """Return whether to cancel an action when its task must stop: it can take long, and is of no use then."""
     if isinstance(action, InspectVolumes):
         return not action.is_final
     return isinstance(action, Pull | StoreHostname)
@@ -732,7 +743,7 @@ def _may_be_cancelled(action: EngineAction) -> bool:
 
 @contextmanager
 def _run_if_slow(seconds: float, work: Callable[[], Coroutine[None, None, None]]) -> Iterator[None]:
-    """Run `work` beside the rest of the block once that has taken `seconds`."""
+    """If the block takes longer than `seconds`, run `work` concurrently until the block ends."""
     started: list[asyncio.Task[None]] = []
     timer = asyncio.get_running_loop().call_later(
         seconds, lambda: started.append(asyncio.create_task(work()))
