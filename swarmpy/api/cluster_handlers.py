@@ -1,4 +1,7 @@
-"""The list of the handlers that an idle worker does not need. It is imported at their first request."""
+"""The API handlers that an idle worker does not need.
+
+This module is imported at the first request for one of them.
+"""
 
 from functools import partial
 

@@ -1,4 +1,8 @@
-"""Lets the nodes' reports catch up before a spec is refused because their programs use its port or data."""
+"""Waits for the nodes' reports to catch up before a spec is refused for a conflict with another program.
+
+A spec conflicts if it would take the port of a program on a node, or write to that program's data. The
+program may have stopped only a moment ago.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -11,13 +15,18 @@ from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 
 REPORT_TIMEOUT = 5.0
-"""Seconds in which a node reports that a program has stopped, as in `docker compose down && stack deploy`."""
+"""Seconds within which a node reports that a program has stopped. The wait matters for a command line such as
+`docker compose down && stack deploy`.
+"""
 
 
 async def settled_state(
     control: ControlPlane, specs: Sequence[ServiceSpec], *, ports: bool = True
 ) -> ClusterState:
-    """Return the cluster state once the specs take no program's data or `ports`, or after the timeout."""
+    """Return the cluster state once no spec conflicts with a node's program, or after `REPORT_TIMEOUT`.
+
+    Conflicts over data always count. Conflicts over ports count only with `ports`.
+    """
 
     def clashes(state: ClusterState) -> bool:
         return any(first_use_error(state, one) or (ports and takeover_error(state, one)) for one in specs)
@@ -26,7 +35,7 @@ async def settled_state(
 
 
 async def state_without(control: ControlPlane, is_reported: Callable[[ClusterState], object]) -> ClusterState:
-    """Return the cluster state once the nodes no longer report something, or after the timeout."""
+    """Return the cluster state once `is_reported` is false for it, or after `REPORT_TIMEOUT`."""
     state = await control.read_state()
     with suppress(TimeoutError):
         async with asyncio.timeout(REPORT_TIMEOUT):

@@ -46,12 +46,16 @@ def json_response(value: Any, status: int = 200) -> web.Response:
 
 
 def list_response(items: Iterable[Json]) -> web.Response:
-    """Return a JSON list. Each item is encoded when it is made, so the garbage collector never sees many."""
+    """Return a JSON list response.
+
+    Each item is encoded as soon as `items` yields it, so the garbage collector never has many to scan.
+    """
     body = b",".join(map(msgspec.json.encode, items))
     return web.Response(body=b"[%b]\n" % body, content_type="application/json")
 
 
-@lru_cache(maxsize=20_000)  # a list with more timestamps would evict each before its next use
+# The cache is large, because a list with more timestamps would evict each before its next use.
+@lru_cache(maxsize=20_000)
 def timestamp(nanoseconds: int) -> str:
     """Format as Go's RFC3339Nano in UTC, without trailing zeros. 0 is Go's zero time."""
     if not nanoseconds:
@@ -314,7 +318,10 @@ def _device_access(access: DeviceAccess) -> Json:
 
 
 def _node_tls_info(item: Node, cluster: Cluster) -> Json:
-    """Report the old root as trusted until the node has dropped it. Docker's progress bars count these."""
+    """Render a node's TLSInfo. During a CA rotation, the old root is reported until the node has dropped it.
+
+    Docker's CLI counts the nodes by these fields for its progress bars.
+    """
     rotation = cluster.root_rotation
     if rotation is None:
         return tls_info(cluster.root_cert)

@@ -37,7 +37,7 @@ ALREADY_MEMBER = (
 
 RESTORED = "cluster restored"
 VERIFIED = "backup verified"
-"""The audit phrases of a restore, and of one that only reads the backup."""
+"""The audit log's phrases for a restore, and for a dry run, which only reads the backup."""
 
 
 class _ReconnectBody(msgspec.Struct, frozen=True, rename="pascal"):

@@ -42,7 +42,10 @@ class ChoicesApi:
         return render.json_response({"choices": listed})
 
     async def change(self, request: web.Request) -> web.Response:
-        """Store all of {"Name": NAME, "Choices": ["KIND[=VALUE]", ...]} or none; with "Remove", end them."""
+        """Store the choices in {"Name": NAME, "Choices": ["KIND[=VALUE]", ...]}.
+
+        With "Remove", remove them instead. The change applies to all of the choices or to none.
+        """
         given = body.convert(_SetBody, await body.read_object(request))
         command = SetChoices(request_id=self._context.request_id(request), **msgspec.structs.asdict(given))
         result = await self._context.submit(command)

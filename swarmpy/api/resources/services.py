@@ -45,7 +45,8 @@ def _matches(selector: filters.Filters, item: Service) -> bool:
 def _hidden_failure(item: Service) -> str:
     """Return the message of a failed update that swarmpy has undone where Swarm would not have, or "".
 
-    Docker's CLI exits with 0 after a rollback. Only a paused update is an error to it.
+    `inspect` shows such an update to Docker's CLI as paused. That CLI exits with 0 after a rollback, and
+    treats only a paused update as an error.
     """
     canary = item.canary
     if canary is not None and canary.state == "aborted":
@@ -140,20 +141,27 @@ class ServicesApi:
         return render.json_response({"Warnings": warnings or None})
 
     async def _check_host_ports(self, request: web.Request, command: _SpecCommand) -> None:
-        """With ?refuse_used_ports=1, refuse to take a port from a node's program. Swarm's clients expect that
-        to work, so they only get a warning.
+        """With ?refuse_used_ports=1, refuse a spec that would take a port from a program on a node.
+
+        Without that parameter, the client only gets a warning, because Swarm's clients expect such a spec to
+        work.
         """
         if not body.strict_flag(request, "refuse_used_ports"):
             return
         spec = service_view(command.spec)
         state = await host_ports.settled_state(self._context.unfiltered_control(), [spec])
         if error := takeover_error(state, spec):
-            # Only those who may publish the port learn what listens there.
+            # Check the user's permission first: only a user who may publish the port may learn what listens
+            # on it.
             admit_step(self._context.rules(), state.at, state, command, restricted_user())
             raise error
 
     async def _submit_spec(self, command: _SpecCommand) -> tuple[str, tuple[str, ...]]:
-        """Return the service's ID and the warnings. Volumes are looked for before a task can create them."""
+        """Submit a create or an update, and return the service's ID and the warnings.
+
+        The nodes are checked for missing volumes first, because a task would create those as soon as it
+        starts.
+        """
         missing = []
         spec = service_view(command.spec)
         is_rollback = isinstance(command, UpdateService) and command.rollback
@@ -167,7 +175,10 @@ class ServicesApi:
         return result.id, (*result.warnings, *missing, *unsaved)
 
     async def _after_snapshot(self, command: _SpecCommand) -> tuple[_SpecCommand, Sequence[str]]:
-        """Wait for the snapshot before a release, and return the command to submit then, and warnings."""
+        """Take the snapshot that must precede this change, if one is needed, and wait for it.
+
+        Return the command to submit afterwards, and the snapshot's warnings.
+        """
         control = self._context.unfiltered_control()
         before = await control.read_state()
         old = before.services.get(command.service) if isinstance(command, UpdateService) else None
@@ -177,7 +188,9 @@ class ServicesApi:
         now = max(before.at, self._context.clock.now())
         try:
             admit_step(self._context.rules(), now, before, command, restricted_user())
-        except ClusterError:  # the leader refuses it too, or has the result of an earlier attempt
+        except ClusterError:
+            # Take no snapshot: the leader will refuse the command too, or return the result of an earlier
+            # attempt.
             return command, []
         name = service_view(command.spec).name
         joined = history.joined(now, before, need.scope.stack, {name}, current_caller.get())
@@ -188,7 +201,8 @@ class ServicesApi:
         kept = await kept_data.before_release(control, need)
         new = (await control.read_state()).services.get(old.id) if old else None
         if isinstance(command, UpdateService) and old and new and new.requested.spec == old.requested.spec:
-            command = replace(command, version=new.version)  # it changes during a rollout
+            # The spec is unchanged, but a rollout may have changed the service's version during the wait.
+            command = replace(command, version=new.version)
         return command, kept.warnings
 
     async def restart(self, request: web.Request) -> web.Response:

@@ -42,14 +42,14 @@ _EVENT_FRAME = 2
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{1,254}")
 REMOVED = "volume removed"
 FORGOTTEN = "volume forgotten"
-"""The audit phrases of a removal, and of one that drops only the record of a volume."""
+"""The audit log's phrases for a removal, and for a removal that drops only the volume's record."""
 
 STOP_MARGIN = 30.0
 """Seconds for which a removal waits for a stopping task, beyond its grace period."""
 
 
 class Output:
-    """A streamed response of an archive, events or both. Its status is sent with the first of them."""
+    """A streamed response with an archive, events or both. The HTTP status is sent with the first write."""
 
     def __init__(self, request: web.Request, content_type: str) -> None:
         self._request = request
@@ -69,7 +69,11 @@ class Output:
 
     @asynccontextmanager
     async def reporting(self) -> AsyncIterator[None]:
-        """Report the block's outcome. A bare archive has no room for an error, so its connection is cut."""
+        """Send the block's outcome to the client, as a `done` or an `error` event.
+
+        An error before the response has begun is raised instead. A bare tar archive cannot carry an error
+        event, so its connection is aborted.
+        """
         with plain_errors():
             try:
                 yield
@@ -203,7 +207,10 @@ class VolumesApi:
         return render.json_response(_remarks(kept)) if kept.notes or kept.warnings else web.Response()
 
     async def _after_stops(self, name: str) -> ClusterState:
-        """Return the state once the volume's stopping tasks have ended, or have had their time for that."""
+        """Return the cluster state once the volume's stopping tasks have ended.
+
+        The wait ends at the latest after their longest grace period plus `STOP_MARGIN`.
+        """
         control = self._context.control()
         state = await control.read_state()
         graces = (task.view.container.stop_time for task in stopping_users(state, name))
@@ -289,7 +296,7 @@ class VolumesApi:
         return render.json_response({"name": name, "node": _node(node)} | _remarks(kept))
 
     async def _import_target(self, request: web.Request) -> Node:
-        """Return the requested node, or else the volume's, or else this one."""
+        """Return the requested node, or else the node that has the volume, or else this node."""
         try:
             return await self._locate(request)
         except NotFound:
@@ -395,7 +402,7 @@ def _render(state: ClusterState, copy: catalog.Copy) -> render.Json:
 
 
 def _out_of_reach(state: ClusterState, listing: catalog.Listing, node: Node, name: str) -> list[render.Json]:
-    """Render what is on record for a node that did not answer, apart from the copies that are listed."""
+    """Render the volumes that are on record for an unreachable node, except those already in `listing`."""
     listed = {copy.volume.name for copy in listing.copies if copy.node.id == node.id}
     return [
         _render(state, catalog.Copy(node, LocalVolume(name=record.name, driver=record.driver)))

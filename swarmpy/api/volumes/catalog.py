@@ -66,8 +66,8 @@ async def locate(
 ) -> Node:
     """Return the node `reference` if given, or else the only node with the volume. Raises ClusterError.
 
-    An unreachable node counts if the volume is on record there. With `skip_old`, an old copy
-    counts only if there is no other copy.
+    An unreachable node counts as having the volume if the cluster state records it there. With `skip_old`, a
+    node with an old copy counts only if no node has another copy.
     """
     if reference:
         return references.node(state, reference)

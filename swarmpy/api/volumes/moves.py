@@ -1,4 +1,4 @@
-"""Requests volume moves and follows them in the cluster state. A move does not depend on its request."""
+"""Requests volume moves and follows them in the cluster state. A move continues if its API request ends."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -13,7 +13,7 @@ from swarmpy.streams.kept_data import ways_back_since
 from swarmpy.streams.volume_move import running_slots, wait_running
 
 POLL_INTERVAL = 2.0
-"""Seconds after which the state is read again, although this manager has seen no change."""
+"""Seconds after which the cluster state is checked again, even if this manager has seen no change."""
 QUEUED_NOTICE = 2 * SECOND
 """How long (ns) a move is queued before that is reported."""
 
@@ -66,7 +66,10 @@ class VolumeMoves:
             await self.move(names[0], source, state.nodes[target_id])
 
     async def _follow(self, move_id: str, name: str, source: Node, display: _Display) -> None:
-        """Return once the move is committed. Waiting needs no leader, so that this outlasts an election."""
+        """Show a move's progress, and return once the move is committed.
+
+        The wait uses this manager's own copy of the cluster state, so it continues through a leader election.
+        """
         state = await self._control.read_state()
         while (volume := state.volume_on(name, source.id)) and volume.move and volume.move.id == move_id:
             if volume.move.phase == "failed":
@@ -79,7 +82,7 @@ class VolumeMoves:
 
 
 class _Display:
-    """Turns the changes of a move into events. `running` are the slots that it stops."""
+    """Turns the changes of a move into progress events. `running` are the slots that the move stops."""
 
     def __init__(
         self, emit: Emit, names: tuple[str, ...], source: Node, target: Node, running: list[str]

@@ -44,8 +44,8 @@ from swarmpy.streams.volume_move import running_slots
 PROGRESS_INTERVAL = 0.2
 """Minimum seconds between events with a byte count."""
 WITHHELD_BYTES = 1 << 17
-"""The end of an export that is sent only on success. It covers tar's end marker and padding, so that a failed
-export cannot pass for a complete archive.
+"""The number of bytes at the end of an export that are sent only if the export has succeeded. They cover
+tar's end marker and padding, so that a failed export cannot be mistaken for a complete archive.
 """
 
 Write = Callable[[bytes], Awaitable[None]]
@@ -167,14 +167,15 @@ class VolumeOperations:
         return kept
 
     async def keep_removed(self, name: str, node: Node) -> Kept:
-        """Try for a snapshot of a volume that no task uses, and that is about to be removed."""
+        """Try to take a snapshot of a volume that no task uses, and that is about to be removed."""
         return await keep_volumes(self._control, self._control.open_stream, node, (name,), "removed")
 
     async def _delete(self, name: str, node: Node, *, may_remove: bool) -> None:
         """Remove the volume from the node if `may_remove`, or else raise Unavailable or NotFound.
 
-        A volume that was not listed was not checked, so it is not removed. The Engine's list leaves out the
-        volumes of a failing plugin.
+        `may_remove` is false if the node did not list the volume, so that it could not be checked for data.
+        The volume may exist all the same, because the Engine's list leaves out the volumes of a failing
+        plugin.
         """
         if may_remove:
             params = vs.RemoveParams(name=name)
@@ -186,8 +187,10 @@ class VolumeOperations:
             raise NotFound(f"volume {name} not found on node {node.hostname}")
 
     async def use(self, name: str, node: Node) -> None:
-        """Make the node's copy the current one. The first slots that use another copy restart on it, and
-        all slots if the volume is shared.
+        """Make the node's copy of the volume the current one.
+
+        Tasks in slot 1 that use another copy restart on this one. If the volume is shared, the tasks of all
+        slots do.
         """
         state = await self._control.read_state()
         if replicas.active(state, name) or replicas.is_dormant(state, name, node.id):
@@ -229,7 +232,7 @@ class VolumeOperations:
             while True:
                 await asyncio.sleep(PROGRESS_INTERVAL)
                 if counts:
-                    with suppress(ConnectionError):  # the block learns of that itself
+                    with suppress(ConnectionError):  # the block's own writes will fail too
                         await self._emit({"volume": volume.name, "bytes": counts.pop(), "total": volume.size})
 
         reporter = asyncio.create_task(report(), name="volume-progress")
@@ -281,8 +284,10 @@ def _check_removable(state: ClusterState, name: str, node: Node, *, force: bool)
 
 
 def check_deletion(state: ClusterState, volume: vs.LocalVolume, node: Node, *, force: bool) -> None:
-    """Check a deletion through Docker's API as `remove` would. There `force` usually means that the volume
-    need not exist, so it covers no data of an existing service. Raises ClusterError.
+    """Check a volume deletion through Docker's API as `remove` would. Raises ClusterError.
+
+    Unlike in `remove`, `force` does not allow deleting the data of an existing service. In Docker's API, it
+    usually means only that a missing volume is no error.
     """
     if node.id in replicas.copy_nodes(state, volume.name):
         raise FailedPrecondition(f"volume {volume.name} is replicated: remove it with 'swarmpy volume rm'")
