@@ -27,7 +27,10 @@ Upgrade all nodes to {PREVIOUS_RELEASE} first. Or upgrade all daemons at once, w
 
 
 def older_nodes(get: Get) -> dict[str, str]:
-    """Return by name the versions that this one cannot work with. A node that is down can follow later."""
+    """Return, by node name, the swarmpy versions that are too old to work with this one.
+
+    Nodes that are down, or already refused as too old, are left out. They can be upgraded later.
+    """
     found = {}
     for node in get("/nodes"):
         about = node.get("Description") or {}
@@ -63,7 +66,10 @@ def upgrade_notice(get: Get) -> list[str]:
 
 
 def _disk_settings(get: Get) -> dict[str, Any]:
-    """Ask only if the answer matters, because every node measures its disks for it."""
+    """Return the cluster's disk threshold and log rotation settings.
+
+    Call this only if the values are needed, because the request makes every node measure its disks.
+    """
     try:
         reply = get("/swarmpy/v1/system/df")
     except ApiError as error:
@@ -85,7 +91,10 @@ def describe_defaults(heading: str, changes: Sequence[new_defaults.NewDefault]) 
 
 
 def describe_choices(get: Get) -> list[str]:
-    """Return the lines about the mounts that are scratch by a choice, which an upgrade may have stored."""
+    """Return lines that list the mounts with the choice `scratch`, which an upgrade may have stored.
+
+    Each line is the command that removes the choice.
+    """
     try:
         choices = get("/swarmpy/v1/choices")["choices"]
     except CommandError:

@@ -168,7 +168,9 @@ class ParsedArgs:
         self.args: list[str] = []
         self.global_words: list[str] = []
         self.words: list[str] = []
-        """What was typed before and after the command's name, for a message that repeats it."""
+        """`global_words` and `words` are the arguments as typed before and after the command's name. They are
+        kept for messages that repeat the command line.
+        """
 
     def has(self, *names: str) -> bool:
         """Return whether any of the flags was given."""

@@ -52,7 +52,7 @@ ADDED_COMMANDS: dict[str, tuple[str, ...]] = {
     "system": ("swarmpy.features.history.cli.table",),
     "volume": ("swarmpy.features.replication.cli.table",),
 }
-"""By group, the modules of features whose `COMMANDS` join it."""
+"""By group name, the feature modules whose `COMMANDS` are added to that group."""
 TOP_LEVEL = {
     "status": ("Show whether all is well, and what to run next if not", "swarmpy.features.status.cli.table"),
     "init": ("Create a cluster with this node as its first manager", "swarmpy.cli.commands.swarm.table"),
@@ -112,7 +112,7 @@ EVERYDAY = {
     "init": "Create a cluster on this machine",
     "node add": "Add a machine over ssh",
 }
-"""What `swarmpy --help` shows first. It only names the other commands."""
+"""The commands that `swarmpy --help` shows first, with their summaries. It lists the others only by name."""
 SECTIONS = {
     "Start here": ("status",),
     "Deploy": ("stack", "service", "route", "secret", "config", "volume", "network", "image", "run", "set"),
@@ -155,7 +155,11 @@ def summary(name: str) -> str:
 
 
 def load_group(command_name: str, wanted: str = "") -> CommandGroup:
-    """Import and return a command group, without the features' commands if it has the `wanted` one itself."""
+    """Import and return a command group.
+
+    If the group's own table has the command `wanted`, the commands that features add are left out, so that
+    their modules need not be imported.
+    """
     module, _, name = GROUPS[command_name][1].partition(":")
     table: CommandGroup = getattr(import_module(module), name or "GROUP")
     if table.find(wanted):

@@ -15,11 +15,13 @@ from swarmpy.client.outage import outlast_outage
 from swarmpy.model.reasons import DepartureReason
 
 MAX_FOLLOWED_SERVICES = 100
-"""The number of services that one poll names, which keeps its URL short enough."""
+"""The most services that one poll asks about. The limit keeps the request's URL short enough."""
 PLACEMENT_TIMEOUT, START_TIMEOUT = 2.0, 60.0
 """Seconds that the replacements get, once the node is empty, to be assigned to a node and to run."""
 LAST_TASK_TIMEOUT = 10.0
-"""The first of these for a service's last task. It is longer, because the command then fails."""
+"""Seconds that apply instead of `PLACEMENT_TIMEOUT` if a service has no task left. This timeout is longer,
+because the command fails when it expires.
+"""
 
 
 def wait_for_node(
@@ -42,7 +44,8 @@ def wait_for_node(
         if availability == "drain" or previous["tasks"] or current["tasks"]:
             requests.observe(current)
             return current
-        return current | {"stranded": []}  # by an earlier change
+        # This update moves no task, so a service without a task has lost it through an earlier change.
+        return current | {"stranded": []}
 
     status = poll({"tasks": []})
     plain = not sys.stdout.isatty() or len(status["tasks"]) > MAX_PROGRESS_BARS
@@ -99,7 +102,11 @@ def _timeout(status: dict[str, Any]) -> float:
 
 
 def _poll(client: Client, node_id: str, previous: dict[str, Any]) -> Any:
-    """Read the progress. A slot stays in it until it runs, even if its history no longer shows the node."""
+    """Read the progress of the node's update.
+
+    A slot that was in `previous` stays in the result until a task serves it, even if the slot's task history
+    no longer mentions the node.
+    """
     names = {task["name"] for task in previous["tasks"]}
     services = sorted({task.get("service", "") for task in previous["tasks"]} - {""})
     path = f"/swarmpy/v1/nodes/{node_id}/progress"

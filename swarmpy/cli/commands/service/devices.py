@@ -30,7 +30,10 @@ def apply_device_flags(spec: Spec, parsed: ParsedArgs) -> None:
 
 
 def _without(present: tuple[devices.Device, ...], removed: list[devices.Device]) -> list[devices.Device]:
-    """Remove devices, each given in full or by one of its paths. A typo must not leave access in place."""
+    """Return `present` without the `removed` devices, each given in full or by one of its paths.
+
+    Raises ValueError if one of them matches no device, so that a typo cannot leave access in place unnoticed.
+    """
     gone = set()
     for one in removed:
         path = one.source if one.source == one.target else ""

@@ -1,7 +1,7 @@
-"""Warnings for `--X-add` and `--X-rm` flags that have no effect, or another than they appear to.
+"""Warnings for `--X-add` and `--X-rm` flags that have no effect, or not the effect that they suggest.
 
 The edits follow the docker CLI, surprises included. The warnings come from comparing the flags with the spec
-before and after them.
+before and after the edits.
 """
 
 from collections.abc import Callable, Iterator

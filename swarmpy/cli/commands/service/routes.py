@@ -39,7 +39,9 @@ def apply_route_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
     lifts: dict[str, list[str]] = {}
     for text in texts:
         route = routes.parse_route(text)
-        if NAMESPACE_LABEL in labels:  # a stack's route keeps a protection that the label only omits
+        # In a stack, a route keeps a protection that the label merely omits. So the label must name the
+        # restrictions that the user lifts.
+        if NAMESPACE_LABEL in labels:
             lifts[route.address] = [*lifts.get(route.address, ()), *routes.lifted(text)]
         old = current.get(route.address) or _predecessor(route, parsed.host) or routes.serving(before, route)
         edited = routes.edit(current[route.address], text) if route.address in current else None
@@ -60,7 +62,7 @@ def apply_route_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
 
 
 def _predecessor(route: Route, host: str) -> Route | None:
-    """Return the route that this one takes over from the service that its `after` names."""
+    """Return the route that `route` takes over from the service named in its `after` option, or None."""
     if not route.after:
         return None
     for service in Client(host).get("/services"):

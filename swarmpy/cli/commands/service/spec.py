@@ -79,6 +79,8 @@ def _fill_defaults(spec: Spec, path: str, *, routed: bool) -> None:
     target = ensure_section(spec, parent_path)
     if target.get(name) is None:
         target[name] = dict(DEFAULTS[path])
-        if routed:  # these defaults are not Docker's, and the managers choose them
+        # A service with routes has other defaults for these two fields than Docker's. The managers choose
+        # them.
+        if routed:
             target[name].pop("Order", None)
             target[name].pop("FailureAction", None)

@@ -116,7 +116,7 @@ def _wait(client: Client, reference: str, parsed: ParsedArgs) -> None:
 
 
 def _refuse_unset_variables(spec: Spec, parsed: ParsedArgs) -> None:
-    """Raise CommandError if `--env-add NAME` would take a value away, because this shell lacks it."""
+    """Raise CommandError if `--env-add NAME` would erase a value because NAME is unset in this shell."""
     values = dict(entry.partition("=")[::2] for entry in dig(spec, f"{_CONTAINER}.Env") or ())
     for entry in parsed.get_list("env-add"):
         if "=" not in entry and values.get(entry) and entry not in parsed.get_list("env-rm"):
@@ -128,7 +128,10 @@ def _refuse_unset_variables(spec: Spec, parsed: ParsedArgs) -> None:
 
 
 def _warn_if_image_is_stale(before: Spec, after: Spec) -> None:
-    """Warn if --image replaces no task because, without a digest, a tag that has moved looks unchanged."""
+    """Warn if --image changes nothing in the spec, so that no task is replaced.
+
+    Without a digest, the spec stays the same even if the tag now refers to a new image.
+    """
     image = str(dig(after, f"{_CONTAINER}.Image"))
     if "@" not in image and all(
         before.get(part) == after.get(part) for part in ("TaskTemplate", "EndpointSpec")

@@ -9,7 +9,10 @@ _HEADERS = {"Name": "NAME", "Choice": "CHOICE", "Effect": "EFFECT"}
 
 
 def set_choices(parsed: ParsedArgs) -> int:
-    """Change all of the given choices, or none. Without any, list those of the name, or all."""
+    """Store or remove the given choices, either all of them or none.
+
+    If no choice is given, list the choices of the named service or stack, or all choices if there is no name.
+    """
     client = Client(parsed.host)
     if len(parsed.args) > 1:
         body = {"Name": parsed.args[0], "Choices": parsed.args[1:], "Remove": parsed.get_bool("rm")}

@@ -17,7 +17,7 @@ _TITLES = {"Version": "Version", "PythonVersion": "Python version", "APIVersion"
 
 
 def version(parsed: ParsedArgs) -> int:
-    """Print all versions that can be found out. Like Docker's, it fails only if there is no daemon."""
+    """Print all versions that can be found out. Like `docker version`, fail only without a daemon."""
     format_ = parsed.get_str("format")
     template = Template(format_) if format_ not in ("", "json") else None
     client = {"Version": __version__, "PythonVersion": platform.python_version()}

@@ -1,4 +1,7 @@
-"""Handler for `swarmpy port-forward`. The task is chosen per connection, which follows replacements."""
+"""Handler for `swarmpy port-forward`.
+
+The task is chosen again for each connection, so forwarding continues when the task is replaced.
+"""
 
 import errno
 import os

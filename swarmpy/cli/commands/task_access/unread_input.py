@@ -1,4 +1,4 @@
-"""The warning of `exec` about input that the command does not get, because -i is missing."""
+"""Warns when `exec` has data on its standard input that the command will not get, because -i is missing."""
 
 import fcntl
 import os
@@ -15,7 +15,10 @@ WARNING = "Warning: standard input is not passed to the command: add -i before t
 
 
 def _has_input() -> bool:
-    """Return whether a file or a pipe has data, without reading any. CI and ssh leave an empty pipe open."""
+    """Return whether standard input is a file or a pipe with data in it, without reading any.
+
+    A pipe alone does not count, because CI systems and ssh leave an empty pipe open.
+    """
     try:
         found = os.fstat(STDIN)
         if stat.S_ISREG(found.st_mode):
@@ -28,7 +31,10 @@ def _has_input() -> bool:
 
 @contextmanager
 def warning_of_unread_input(parsed: ParsedArgs) -> Iterator[None]:
-    """Warn before the block or, if a slow program has filled the pipe only meanwhile, after it."""
+    """Warn once if standard input has data and -i was not given.
+
+    The input is checked before the block and again after it, because a slow program may fill the pipe late.
+    """
     is_settled = parsed.has("interactive")
     if not is_settled and _has_input():
         warn(WARNING)

@@ -147,7 +147,10 @@ def remove(parsed: ParsedArgs) -> int:
 
 
 def print_remarks(reply: dict[str, Any]) -> None:
-    """Say how to get replaced or removed data back, or why it has no snapshot."""
+    """Print a reply's notes, which say how to get replaced or removed data back, and its warnings.
+
+    The warnings say why data has no snapshot.
+    """
     for line in (*reply.get("notes", ()), *(f"Warning: {text}" for text in reply.get("warnings", ()))):
         warn(escape_control(line))
 

@@ -1,4 +1,7 @@
-"""When a wait for a service gives up: its tasks keep failing, fit no node, or wait for a sick one."""
+"""Decides when a wait for a service gives up.
+
+It gives up if the service's tasks keep failing, fit on no node, or wait for an unhealthy node.
+"""
 
 from typing import Any
 
@@ -25,7 +28,7 @@ class StallTimer:
         self._advanced_at = 0.0
 
     def observe(self, status: dict[str, Any], now: float, *, count_failures: bool = True) -> str:
-        """Return why waiting is no use, or ""."""
+        """Take the service's latest status, and return why the wait should give up, or "" to keep waiting."""
         if status.get("conversion", {}).get("stalled"):
             return f"{status['conversion']['summary']}; the cluster keeps trying"
         if status.get("node_wait", {}).get("stalled") and not self._advances(status, now):
