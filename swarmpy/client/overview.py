@@ -66,7 +66,7 @@ def services(rows: list[Json]) -> str:
 
 
 def snapshot_advice(snapshot: Json) -> str:
-    """Return what to do about the last complete snapshot or the lack of one, or ""."""
+    """Return the advice shown with the last complete snapshot, or with the fact that there is none, or ""."""
     if not snapshot["last_complete_at"] and snapshot.get("first_is_pending"):
         return "the first is taken soon after a volume has data"
     if not snapshot["last_complete_at"]:
