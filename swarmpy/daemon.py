@@ -158,7 +158,11 @@ BALANCERS: dict[str, Callable[[], Balancer]] = {
 
 
 def make_balancer(option: str, disk: Disk) -> Balancer:
-    """Create the load balancer for a value of --balancer. Call it before a new node can join a cluster."""
+    """Create the load balancer for a value of --balancer.
+
+    Call this before a new node can join a cluster, because the default depends on whether the node is a
+    member.
+    """
     first = preferred_name(disk, in_cluster=disk.exists(record.FILE))
     names = sorted(BALANCERS, key=lambda name: name != first) if option == "auto" else [option]
     return FallbackBalancer(disk, *(DnsBypassBalancer(BALANCERS[name]()) for name in names))
@@ -166,7 +170,7 @@ def make_balancer(option: str, disk: Disk) -> Balancer:
 
 @cache
 def make_tunnels() -> Tunnels:
-    """Create the WireGuard adapter, which other nodes never import."""
+    """Create the WireGuard adapter. Nodes that do not use WireGuard never import it."""
     return WireGuardTunnels()
 
 
@@ -279,7 +283,10 @@ class SystemDependencies:
         remove_all_mounts()
 
     def interfaces(self) -> Sequence[Interface]:
-        """List the host's own addresses. A floating one must never become the address of a node."""
+        """List the host's own addresses.
+
+        Floating addresses are left out, because they must never become the address of a node.
+        """
         floating = KeepalivedHost().in_use()
         return [Interface(name, address) for name, address in interfaces() if address not in floating]
 
