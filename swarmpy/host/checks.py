@@ -302,7 +302,7 @@ def _restic(seen: Observed) -> Iterator[Finding]:
 def _builder(seen: Observed) -> Iterator[Finding]:
     """Report which builder a manager uses.
 
-    The classic builder is no warning: many clusters build nothing, and some distributions have no buildx.
+    The classic builder causes no warning: many clusters build nothing, and some distributions have no buildx.
     """
     if seen.buildx is not None and seen.node.get("manager"):
         classic = "the classic builder; install docker-buildx for BuildKit, as in Docker Compose"
@@ -312,7 +312,10 @@ def _builder(seen: Observed) -> Iterator[Finding]:
 
 
 def other_managers(node: Mapping[str, Any]) -> list[str]:
-    """Return the addresses to test. Behind NAT, a manager may not reach its own, and does not dial it."""
+    """Return the addresses of the other managers, to which `doctor` tests the connection.
+
+    The node's own address is left out. A manager never connects to it, and behind NAT may not reach it.
+    """
     return [manager["address"] for manager in node["managers"] if manager["id"] != node["id"]]
 
 
