@@ -93,6 +93,9 @@ def _dns_flags(address: str) -> list[str]:
 
 
 def of_lab(lab: Lab) -> Pebble:
-    """Return the Pebble on the lab's registry machine. For it, every name points to the first manager."""
+    """Return the Pebble on the lab's registry machine.
+
+    Its DNS server resolves every name to the first manager.
+    """
     node = lab.node(REGISTRY)
     return Pebble(lab.node_dir(node), "registry", node.address, lab.members[0].address)
