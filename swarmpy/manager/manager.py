@@ -418,7 +418,7 @@ class Manager:
         return {}
 
     async def _serve_hand_over(self, peer: Peer, body: Body) -> Body:
-        """A worker is answered only about itself."""
+        """Serve `node.hand_over`. A manager may ask about any node, but a worker only about itself."""
         caller = self._store.state.nodes.get(peer.node_id)
         node_id = str(body.get("node")) if caller and caller.role is Role.MANAGER else peer.node_id
         remaining = [await part.hand_over(node_id) for part in self._parts]

@@ -1,7 +1,7 @@
-"""Tells the nodes of migrating tasks whether their dependencies work (see `plan.agent.tasks.migration`).
+"""Tells the nodes of migrating tasks for how long those tasks' dependencies have been idle.
 
-The readings stay in the leader's memory. A new leader starts the idle times again, which only gives a task
-more time.
+See `plan.agent.tasks.migration`. The readings stay in the leader's memory. A new leader starts the idle times
+from zero again, which only gives a task more time.
 """
 
 import asyncio
@@ -21,15 +21,15 @@ from swarmpy.streams.fan_out import ask_nodes
 
 
 class MigrationWatcher:
-    """Runs during one term. A task that starts within one interval costs no call."""
+    """Runs during one leader term. A task that starts within one interval causes no call to a node."""
 
     def __init__(self, leader: LeaderContext) -> None:
         self._leader = leader
         self._idle: dict[str, IdleTime] = {}
-        """By the ID of a dependency's task."""
+        """The idle time of each task of a dependency, by task ID."""
 
     async def run(self) -> None:
-        """Make a round periodically while a task migrates, and do nothing otherwise."""
+        """Make a round of readings and reports periodically while a task migrates, and otherwise wait."""
         while True:
             if not _migrating(self._leader.state):
                 self._idle = {}
@@ -55,7 +55,10 @@ class MigrationWatcher:
         await ask_nodes(state, migrating, tell)
 
     async def _read(self, state: ClusterState, tasks: Mapping[str, Task]) -> None:
-        """Add a reading of each task, and forget all others. A node is believed only about its own."""
+        """Take a reading of each of `tasks`, and forget all other tasks.
+
+        From a node's reply, only the readings of that node's own tasks are used.
+        """
         totals: dict[str, Activity | None] = {}
 
         async def read(node: Node, keys: tuple[str, ...]) -> str:

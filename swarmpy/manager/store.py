@@ -35,7 +35,11 @@ class Store:
 
     @property
     def conversions(self) -> tuple[Change, ...]:
-        """The changes that `state` includes, and that the log still lacks, at its present time."""
+        """The changes that bring the state in the Raft log to today's format.
+
+        `state` includes them already, but no leader has committed them yet. They are computed again here, so
+        that they use the state's present time.
+        """
         return convert(self._converted.stored).changes if self._converted.changes else ()
 
     def encode_entry(self, batch: Batch) -> bytes:

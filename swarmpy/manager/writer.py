@@ -164,7 +164,10 @@ class Writer:
             _reject_all(pending, Unavailable("this manager is no longer the leader"))
 
     async def _commit_conversions(self) -> None:
-        """Bring the log to today's format, so that the next batch is planned on what every manager has."""
+        """Commit the conversions of the stored state to today's format.
+
+        The next batch is then planned on the same state that every manager has stored.
+        """
         while changes := take_fitting(self._store.conversions, MAX_ENTRY_BYTES, min_count=1):
             await self._commit_unplanned(changes)
             logger.info("stored state converted: changes=%d", len(changes))

@@ -56,7 +56,9 @@ MAX_SENDS_PER_TICK = 25
 plans, so a waiting session gets several plans in one message, which is much cheaper than one message each.
 """
 SLOW_UPDATE_INTERVAL = 0.25
-"""Seconds between a session's updates per step of the leader's slowdown. Changes then share an update."""
+"""Seconds of delay after each update of a session, for each unit by which `slowdown()` exceeds 1. On a slow
+leader, several changes then share one update.
+"""
 MAX_LOGGED_PEERS = 20
 """Maximum number of unreachable peers listed in one log line."""
 
@@ -211,7 +213,10 @@ class Dispatcher:
                 await self._heartbeats.observe(hello.node_id, NodeState.DISCONNECTED, "connection lost")
 
     async def _refuse_version(self, hello: m.Hello) -> RemoteError:
-        """Record that a node is too old. Without a session, it goes down as an unresponsive node does."""
+        """Record that a node's version is too old, and return the error that refuses its session.
+
+        Without a session, the node is later marked down like an unresponsive node.
+        """
         node = self._state().nodes.get(hello.node_id)
         version = hello.description.swarmpy_version
         if node is not None and not (was_refused(node) and node.description.swarmpy_version == version):
@@ -222,7 +227,8 @@ class Dispatcher:
                     ObserveNode(node=node.id, state=NodeState.DISCONNECTED, description=description)
                 )
         reason, fix = levels.too_old_reason(hello.description), levels.too_old_fix(hello.description)
-        # With this code, every release logs the message once, shows it in `swarmpy info`, and stops nothing.
+        # On NotFound, every release logs the message once, shows it in `swarmpy info`, and stops no
+        # container.
         return RemoteError("NotFound", f"{reason}: {fix}. This node's containers keep running.")
 
     async def _run_session(self, session: Session, hello: m.Hello, previous: Session | None) -> None:
@@ -396,7 +402,8 @@ class Dispatcher:
             await session.send(m.Goodbye(reason="the node was removed from the cluster", removed=True))
             await session.channel.close()
             return False
-        if levels.is_too_old(state, node.description):  # the gate has opened while it was unresponsive
+        # This happens if the feature gate has opened while the node was unresponsive.
+        if levels.is_too_old(state, node.description):
             await session.channel.close()
             return False
         message = self._cluster_message(state, node)
@@ -417,7 +424,8 @@ class Dispatcher:
         if message is not None:
             session.seq = message.seq
             await session.send(message)
-        else:  # it counts as having applied this version
+        else:
+            # The node needs no update, so it counts as having applied this version of the cluster state.
             due = self._drains.on_progress(session.node_id, session.networks, has_answered=False)
             self._wake_nodes(due - {session.node_id})
 

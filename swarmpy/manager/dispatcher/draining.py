@@ -29,7 +29,7 @@ UnresponsiveNodes = Callable[[], Iterable[str]]
 
 
 class _Wait(NamedTuple):
-    """What a task's last check waited for: that `holds` becomes false on all of `nodes`."""
+    """What a task's last check was waiting for: that `holds` becomes false for each node in `nodes`."""
 
     node_id: str
     """The task's node."""
@@ -40,7 +40,8 @@ class _Wait(NamedTuple):
 class DrainTracker:
     """Delays stopping a task until other nodes have stopped sending it traffic.
 
-    `send_delay` returns the seconds for which their tables are still held back. Those do not count as late.
+    `send_delay` returns the seconds for which the leader still holds back the other nodes' network tables.
+    The timeout for their confirmation starts only after that delay.
     """
 
     def __init__(
@@ -99,7 +100,8 @@ class DrainTracker:
             self._waits.pop(task.id, None)
         self._draining_tasks[task.id] = entry
         seconds = draining.remaining_wait(now, entry, unconfirmed)
-        if not gap_version and self._is_busy(task):  # in a gap, requests have had their time
+        # During a gap, the requests in flight were already awaited before the withdrawal.
+        if not gap_version and self._is_busy(task):
             timeout = draining.request_timeout(state, task)
             seconds = max(seconds, draining.remaining_request_wait(now, entry, timeout))
         if seconds <= 0:
@@ -112,16 +114,21 @@ class DrainTracker:
         return bool(self._await_nodes(task, lambda sync: task.id in sync.busy_tasks))
 
     def _await_nodes(self, task: Task, holds: Callable[[NetworkSync], bool]) -> set[str]:
-        """Return the responsive nodes for which `holds` is true. The task's first such wait is remembered."""
+        """Return the responsive nodes for which `holds` is true.
+
+        If there are any, they are recorded for `on_progress`, unless this check of the task has recorded a
+        wait.
+        """
         nodes = {key for key, sync in self._others() if holds(sync)}
         if nodes:
             self._waits.setdefault(task.id, _Wait(task.node_id, set(nodes), holds))
         return nodes
 
     def _withdrawal_delay(self, now: float, state: ClusterState, task: Task, gap_version: int) -> float:
-        """Queue the task's withdrawal if the routes in front of it hold new requests and have no others.
+        """Queue the task's withdrawal once the proxies are ready. Return the seconds until the next check.
 
-        Return the seconds until the next check.
+        The proxies are ready when they hold new requests, and have no requests in flight to the task. Each of
+        these waits has a timeout, as has the wait for the task to report its listeners.
         """
         since = self._finishing_since.setdefault(task.id, now)
         ingress = state.ingress_network()
@@ -146,7 +153,7 @@ class DrainTracker:
     def _transfer_wait(
         self, now: float, state: ClusterState, entry: draining.DrainingTask, task: Task
     ) -> float:
-        """Return the seconds until the next check if the task goes on for its long transfers, or else 0."""
+        """Return the seconds until the next check if the task stays to finish long transfers, or else 0."""
         is_transferring = self._await_nodes(task, lambda sync: task.id in sync.transferring_tasks)
         if not is_transferring or not transfers.may_finish_transfers(state, task):
             return 0.0
@@ -173,7 +180,9 @@ class DrainTracker:
                 item.node_id for key in network_ids for item in (state.task_map_in(key) or {}).values()
             }
             unconfirmed |= lost if on_ingress else lost & attached_nodes
-        if unconfirmed:  # if only lost nodes are left, any acknowledgement may be from one of them
+        # If only lost nodes are unconfirmed, record a wait without nodes. Any acknowledgement then causes a
+        # new check, because it may come from a lost node that has reconnected.
+        if unconfirmed:
             self._waits.setdefault(task.id, _Wait(task.node_id, set(), is_stale))
         return sorted(unconfirmed)
 
@@ -201,9 +210,10 @@ class DrainTracker:
             self._down_since = {key: since for key, since in self._down_since.items() if key in down_now}
 
     def on_progress(self, node_id: str, sync: NetworkSync, *, has_answered: bool) -> set[str]:
-        """Follow what a node has applied, and return the nodes whose tasks may no longer have to wait.
+        """Record a node's progress, and return the nodes that have a task whose wait may be over.
 
-        Only an answer can end a wait for lost nodes. Otherwise two sessions would wake each other for ever.
+        `has_answered` is true if the progress is an acknowledgement from the node. Only an acknowledgement
+        can end a wait for lost nodes. Otherwise two sessions would wake each other for ever.
         """
         due = set()
         for wait in self._waits.values():

@@ -11,22 +11,30 @@ if TYPE_CHECKING:
 
 
 class SessionFeed:
-    """Adds to what the dispatcher sends, and sees what it receives. It overrides what it needs.
+    """Lets a feature add to what the dispatcher sends to agents, and see what it receives from them.
 
-    It keeps what it knows of a session in a `WeakKeyDictionary`, because every new session starts afresh.
+    A subclass overrides only the methods that it needs. It keeps its state for each session in a
+    `WeakKeyDictionary`, because every new session starts without any state.
     """
 
     def affects_all(self, before: ClusterState, after: ClusterState) -> bool:
-        """Return whether a change may alter what it sends. One of the cluster always may."""
+        """Return whether a change of the cluster state may alter what this feed sends.
+
+        If so, the dispatcher wakes all sessions. A feed need not check for a change of the cluster object,
+        which always wakes all sessions.
+        """
         return False
 
     def amend(self, state: ClusterState, node: Node | None, update: m.ClusterUpdate) -> m.ClusterUpdate:
-        """Return a node's settings with its own fields set. They also go into the Welcome."""
+        """Return the node's `update` with this feed's fields set. They also go into the Welcome message."""
         return update
 
     def messages(self, state: ClusterState, session: Session) -> Iterable[m.LeaderMessage]:
-        """Return what the agent has yet to get. It is sent after the settings, before networks and tasks."""
+        """Return the messages that the session's agent has not been sent yet.
+
+        They are sent after the `ClusterUpdate`, and before the network tables and the tasks.
+        """
         return ()
 
     def on_message(self, session: Session, message: m.AgentMessage) -> None:
-        """Take note of a message from an agent, for which the dispatcher has no use."""
+        """Handle a message from an agent that the dispatcher itself does not handle."""

@@ -99,7 +99,11 @@ def _container_holders(state: ClusterState, task: Task) -> tuple[str, ...]:
 
 
 def _must_open_port(state: ClusterState, service: Service) -> bool:
-    """A new major version that refuses its files must never count as running, or they could not return."""
+    """Return whether a task of the service must listen on a port before it counts as running.
+
+    That is so if another service waits for it, or if a database is changing to a new major version. A new
+    version that refuses its data files must never count as running, or the files could not be restored.
+    """
     return is_awaited(state, service) or checkpoints.is_changing_major_version(service)
 
 
@@ -132,14 +136,18 @@ class Session:
     assignment_cache: dict[str, tuple[Task, Service | None, m.AssignedTask]] = field(default_factory=dict)
     """The last assignment built for each task, with the task and service it was built from."""
     _cached_for: tuple[object, ...] = None, None, None
-    """The cluster object, and the indexes of dependencies and holds, that `assignment_cache` is for."""
+    """What `assignment_cache` was built from: the cluster object, and the indexes of the services'
+    dependencies and holds.
+    """
     payloads: set[Reference] = field(default_factory=set)
     """Secrets and configs sent to the agent."""
     _files: dict[str, set[Reference]] = field(default_factory=dict)
-    """The same by the template that needs them."""
+    """The secrets and configs that each task template needs, by template."""
     seq: int = 0
     period: float = 0.0
-    """The agent's heartbeat period in seconds: that of the Welcome until a heartbeat confirms another."""
+    """The agent's heartbeat period in seconds. It is the period that the Welcome gave, until a heartbeat
+    shows that the agent uses a new one.
+    """
     suspect: bool = False
     registered: asyncio.Event = field(default_factory=asyncio.Event)
     """Set once the node is recorded as ready for this session."""
@@ -192,7 +200,9 @@ class Session:
         duties: dict[str, dict[str, ListenerDuties]] = {}
         for key, task in (state.task_map_on(self.node_id) or {}).items():
             match settled.get(key):
-                # A checkpoint delays only a start, and only a required service or a sharer has duties.
+                # Reuse the entry of a task that has started. A checkpoint can delay only a start. Listener
+                # duties apply only to a service that others require, or to a task that shares another task's
+                # namespaces.
                 case (known, Service() as service, _) as entry if (
                     known is task
                     and task.status.state >= TaskState.RUNNING
@@ -209,7 +219,7 @@ class Session:
     def _assign(
         self, state: ClusterState, task: Task, duties: dict[str, dict[str, ListenerDuties]]
     ) -> tuple[Task, Service | None, m.AssignedTask]:
-        """Return the task's entry for `assignment_cache`. `duties` collects those of each service."""
+        """Return the task's entry for `assignment_cache`. `duties` caches listener duties by service."""
         service = state.services.get(task.source_id)
         entry = self.assignment_cache.get(task.id)
         if entry is not None and entry[2].desired is not _desired_state(state, task):
@@ -238,7 +248,7 @@ class Session:
         templates = {
             task.template
             for task, _, _ in self.assignment_cache.values()
-            # An adopted task has its files already, and its spec is only the node's word.
+            # An adopted task has its files already, and its spec is only what the node has reported.
             if task.status.state not in TERMINAL and ADOPTED_LABEL not in task.labels
         }
         known = self._files

@@ -16,7 +16,7 @@ from swarmpy.state.cluster_state import ClusterState
 MAX_UNACKED = 64
 """Maximum unacknowledged updates tracked separately. A node whose kernel rejects an update never acks."""
 MAX_DELTAS = 4
-"""Deltas that are kept for each network. Each holds on to an older table."""
+"""The most deltas that are cached for each network. Each delta keeps an older table in memory."""
 
 
 class TableCache:
@@ -38,12 +38,14 @@ class TableCache:
         self._ingress_state = ClusterState()
         """The state from which the ingress network's table was last built."""
         self._deltas: dict[str, tuple[NetworkTable, list[tuple[NetworkTable, TableDelta]]]] = {}
-        """By network, a table and the deltas to it from those that sessions had."""
+        """By network ID: the latest table, and for each older table that sessions had, the delta from that
+        table to the latest.
+        """
         self._stale: set[str] = set()
         """Networks whose services or nodes changed since their tables were built."""
         self._on_all_nodes: tuple[object, frozenset[str]] = None, frozenset()
         self._workload_networks: dict[str, tuple[tuple[object, ...], frozenset[str]]] = {}
-        """By node, the networks of its workloads, and what they were derived from."""
+        """By node ID: the node's tasks and standalone containers, and the networks derived from them."""
         self._awaited: tuple[object, tuple[str, ...]] = None, ()
         self.build_count = 0
         """Number of tables built."""

@@ -152,7 +152,10 @@ def _string_field(body: Body, key: str, default: str | None = None) -> str:
 
 
 def _require_tunnel(cluster: Cluster, body: Body) -> None:
-    """Send a node the tunnel's settings, so that it can check itself and ask again."""
+    """Refuse the join of a node that has not yet confirmed WireGuard support, if the cluster uses WireGuard.
+
+    The error carries the tunnel's settings, so that the node can check that it supports them, and ask again.
+    """
     if cluster.wireguard is not None and body.get("wireguard") is not True:
         raise RemoteError(
             "FailedPrecondition",

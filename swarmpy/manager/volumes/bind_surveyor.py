@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 
 
 async def run(leader: LeaderContext) -> None:
-    """Survey whenever one is due, for the length of a term."""
+    """Survey the nodes' bind sources whenever a survey is due, until the leader's term ends."""
     with leader.watch(_concerns) as watch:
         while True:
             request = binds.next_survey(watch.read())
@@ -42,7 +42,11 @@ def _concerns(old: ClusterState, new: ClusterState) -> bool:
 
 
 async def _survey(leader: LeaderContext, request: ReportBindSources) -> None:
-    """Ask all nodes once they are connected. One that cannot read a path holds no task up."""
+    """Ask the nodes about the requested paths, and record their answers.
+
+    Does nothing until all nodes that must answer are connected. A node that cannot read a path is only
+    logged, so that it delays no task.
+    """
     nodes = list(filter(survey.must_answer, leader.state.nodes))
     if any(node.status.state is not NodeState.READY for node in nodes):
         return
