@@ -14,7 +14,10 @@ DEFAULTS_LEVEL = levels.VERSIONS.index("0.8.0")
 
 
 def adopt_defaults(state: ClusterState) -> Iterator[Put]:
-    """Bring a cluster that skips releases to the previous one's level, with the defaults of a new cluster."""
+    """Raise the feature level of a cluster that skips releases to the previous release's level.
+
+    A cluster from below `DEFAULTS_LEVEL` also gets the defaults and the built-in repository of a new cluster.
+    """
     cluster = state.cluster
     if cluster is None or cluster.feature_level >= levels.PREVIOUS_LEVEL:
         return
@@ -32,9 +35,9 @@ def drop_unused_unlock_key(state: ClusterState) -> Iterator[Put]:
 
 
 def require_gateway(state: ClusterState) -> Iterator[Put]:
-    """Mark the snapshot settings as using the gateway, as all now do.
+    """Mark the snapshot settings as using the gateway, as all snapshot settings now do.
 
-    Those of 0.3.0 lack the mark. Without it, a leader of 0.9.0 may send the credentials to workers.
+    Settings from 0.3.0 lack the mark. Without it, a leader of 0.9.0 may send the credentials to workers.
     """
     cluster = state.cluster
     if cluster is not None and cluster.snapshots is not None and cluster.snapshots.legacy_nodes is None:

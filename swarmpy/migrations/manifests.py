@@ -9,7 +9,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def with_stacks(state: ClusterState, manifest: Manifest) -> Manifest:
-    """Give each entry its stack. Before 0.9.0 none was recorded."""
+    """Fill in the stack of each volume that lacks one. Versions before 0.9.0 did not record it."""
     volumes = (
         replace(one, stack=_inferred_stack(state, one)) if one.stack is None else one
         for one in manifest.volumes
@@ -18,7 +18,10 @@ def with_stacks(state: ClusterState, manifest: Manifest) -> Manifest:
 
 
 def _inferred_stack(state: ClusterState, entry: SavedVolume) -> str:
-    """Return the stack on which all the evidence agrees, or "", because its deployers get the data."""
+    """Return the stack to which a saved volume belonged, or "" unless all the evidence agrees on one.
+
+    A wrong guess would give the volume's data to the deployers of another stack.
+    """
     names = {user.service for user in entry.users}
     stacks = [one for one in fitting_stacks(entry.name) if all(name.startswith(f"{one}_") for name in names)]
     services = filter(None, map(state.service_named, names))
@@ -28,5 +31,7 @@ def _inferred_stack(state: ClusterState, entry: SavedVolume) -> str:
     if (label := entry.labels.get(NAMESPACE_LABEL)) is None:
         return stacks[0] if len(stacks) == 1 else ""
     if names:
-        stacks = stacks[-1:]  # the services of a shorter one would have the same names
+        # Accept only the longest stack name: a stack with a shorter name could have services of the same
+        # names.
+        stacks = stacks[-1:]
     return label if label in stacks else ""

@@ -1,6 +1,7 @@
-"""Stores the choice `scratch` for each mount that 0.9.0 took for scratch by a name, so that it fails over.
+"""Stores the choice `scratch` for each mount that 0.9.0 treated as scratch because of its name.
 
-These names were guesses, and some such mounts hold data. As choices, their owners can see and end them.
+Services with such mounts thus keep failing over as before. But the names were only guesses, and some of these
+mounts hold data. Once they are stored as choices, their owners can see them and remove them.
 """
 
 import posixpath
@@ -26,7 +27,10 @@ _LOG_NAME = re.compile(r"[/_.]logs?$")
 
 
 def of_services(state: ClusterState) -> Iterator[Put]:
-    """Add the choices that services lack. A job never waits, and a global task never moves."""
+    """Add the choices that replicated services lack.
+
+    Other services need none: a job never waits for its data, and a global task never moves.
+    """
     for service in state.services:
         if service.view.mode.api_name != "replicated":
             continue
@@ -39,19 +43,22 @@ def of_services(state: ClusterState) -> Iterator[Put]:
 
 
 def _cache_volumes(state: ClusterState, service: Service) -> set[str]:
-    """Return the paths of the image's volumes, if it is a cache that was not asked to keep its data."""
+    """Return the paths of the volumes that the service's image declares, if the image is Redis or Valkey.
+
+    The result is empty if the service is configured to persist its data. Paths that it mounts are left out.
+    """
     container = service.view.task_template.container
     words = " ".join(container.settings)
     if databases.of_image(repository_of(container.image)) not in _CACHES or _PERSISTENCE.search(words):
         return set()
     paths = {one.kept_for.path for one in kept.kept_by_service(state).get(service.name, ()) if one.kept_for}
-    if not kept.runs_one_task(service):  # then none is on record
+    if not kept.runs_one_task(service):  # the image's volumes of such a service are not on record
         paths.add("/data")
     return paths - {posixpath.normpath(mount.target) for mount in container.mounts}
 
 
 def _log_folders(state: ClusterState, container: ContainerSpec) -> Iterator[str]:
-    """Yield the paths of the mounts that are named `log` or `logs` at both ends."""
+    """Yield the target of each mount whose source and target both end in `log` or `logs`."""
     for mount in container.mounts:
         source, target = posixpath.normpath(mount.source), posixpath.normpath(mount.target)
         is_named = _LOG_NAME.search(source) and _LOG_NAME.search(target)
@@ -61,7 +68,10 @@ def _log_folders(state: ClusterState, container: ContainerSpec) -> Iterator[str]
 
 
 def _system_paths(container: ContainerSpec) -> Iterator[str]:
-    """Yield the paths of the bind mounts from folders that counted as the system's as a whole."""
+    """Yield the targets of the bind mounts whose source lies in a system tree, such as /usr/share.
+
+    Everything in those trees used to count as the system's files, and not as data.
+    """
     for mount in container.mounts:
         if mount.type == "bind" and mount.may_be_data and storage.is_beside_system(mount.source):
             yield mount.target

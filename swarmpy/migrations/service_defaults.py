@@ -1,7 +1,8 @@
-"""Gives the services from before 0.9.0, and their earlier versions, the labels for the defaults of that time.
+"""Adds labels to the services from before 0.9.0, so that they keep the defaults of that time.
 
-Only service labels are added, so no task is replaced. 0.9.0 ignores them, and goes by the same marks as this
-module: a read-only Docker socket without its container label, and a schedule without a default zone.
+Their earlier specs get the labels too. Only service labels are added, so no task is replaced. 0.9.0 ignores
+the labels. It recognizes such services by the same signs as this module: a read-only Docker socket without
+its container label, and a schedule without a default time zone.
 """
 
 import json
@@ -24,7 +25,10 @@ TZ_LEVEL = levels.VERSIONS.index("0.9.0")
 
 
 def hide_dotfiles(state: ClusterState) -> Iterator[Put]:
-    """Have a leader of the previous release hide the dotfiles of all routes too."""
+    """Set `hides_dotfiles` on each service that has routes.
+
+    A leader of the previous release then hides the dotfiles of all routes too.
+    """
     for service in state.services:
         if not service.hides_dotfiles and service.view.routes:
             yield Put(replace(service, hides_dotfiles=True), "routes hide dotfiles")
@@ -41,9 +45,10 @@ def label_services(state: ClusterState) -> Iterator[Put]:
 
 
 def label_releases(state: ClusterState) -> Iterator[Change]:
-    """Label the specs of releases. Their IDs are hashes, so each is replaced in the releases that have it.
+    """Label the specs of releases. This must run before the cluster's feature level is raised.
 
-    This must run before the cluster's level is raised.
+    A spec's ID is a hash of its content, so a labelled spec gets a new ID. Each release that has the old ID
+    is updated, and the old spec is deleted.
     """
     all_in_utc = state.cluster is not None and state.cluster.feature_level < TZ_LEVEL
     jobs_in_utc = {service.name for service in state.services if _is_in_utc(service)}
@@ -66,7 +71,7 @@ def label_releases(state: ClusterState) -> Iterator[Change]:
 
 
 def _is_in_utc(service: Service) -> bool:
-    """Return whether the service has a schedule on which its TZ has no effect."""
+    """Return whether the service has a schedule that ignores the service's TZ variable."""
     return service.runs is not None and not service.runs.default_timezone and schedule_of(service) is not None
 
 
@@ -98,7 +103,10 @@ def _missing(text: str, *, in_utc: bool) -> dict[str, str]:
 
 @lru_cache(maxsize=20_000)
 def _missing_in_release(spec: ReleaseSpec, *, in_utc: bool) -> dict[str, str]:
-    """Cached, because each entry of an upgrade would otherwise decompress the whole history."""
+    """Return the labels that a release's spec lacks.
+
+    The result is cached, because every Raft entry during an upgrade would otherwise decompress all releases.
+    """
     return _missing(specs.text_of(spec), in_utc=in_utc)
 
 

@@ -1,7 +1,8 @@
 """Converts what 0.8.0 and earlier releases stored in place of a stack's settings.
 
-They kept the routes of `--route` with the repository's options, and found the other settings by comparing a
-stack with its last deployment or rollback, whose `overrides` list those that it included.
+Those releases kept the routes given with `--route` among the repository's options. They derived the other
+settings by comparing a stack with its last deployment or rollback. That release's `overrides` list the
+settings that it already included.
 """
 
 from collections.abc import Iterator
@@ -19,7 +20,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def of_stacks(state: ClusterState) -> Iterator[Put]:
-    """Record the settings of each stack that has some, and no record of them."""
+    """Store the settings of each stack that has settings, but no `StackSettings` object yet."""
     stacks = {release.stack for release in state.releases} | state.follows.rows.keys()
     for stack in sorted(stacks - state.stack_settings.rows.keys()):
         follow = state.follows.get(stack)
@@ -37,7 +38,10 @@ def of_stacks(state: ClusterState) -> Iterator[Put]:
 
 
 def of_releases(state: ClusterState) -> Iterator[Put]:
-    """Record the settings that each release's specs include, which a rollback must tell from the file's."""
+    """Record in each release the settings that its specs include.
+
+    A rollback must tell those settings from the values that came from the Compose file.
+    """
     for release in state.releases:
         if release.settings is None and not _is_as_declared(release):
             empty = StackSettings(id=release.stack)

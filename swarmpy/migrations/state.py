@@ -1,12 +1,15 @@
 """Converts the cluster state, and keeps it converted while Raft entries of earlier releases are applied.
 
-A conversion yields the changes that bring a state to today's format. Each one must:
+A conversion yields the changes that bring a state to today's format. Each conversion must:
 
-- go by the state's content, and yield nothing for today's format, because it runs again after Raft entries;
-- read and write only the kinds in `INPUTS`, because no other change runs it again;
-- write only what the previous release reads with the same meaning, because that may lead or follow. Choices
-  are the exception: they are committed only when the gate opens (plan/cluster/upgrade.py);
-- order its changes so that it completes the work after any prefix, because they may fill several entries.
+- decide by the state's content, and yield nothing for a state in today's format, because it runs again after
+  Raft entries;
+- read and write only the kinds in `INPUTS`, because a change to another kind does not make it run again;
+- write only what the previous release reads with the same meaning, because a manager of that release may be
+  the leader or a follower. Choices are the exception: they are committed only when the gate opens
+  (plan/cluster/upgrade.py);
+- order its changes so that a new run completes the work after any prefix of them, because they may be spread
+  over several Raft entries.
 """
 
 from collections.abc import Callable, Iterable
@@ -30,7 +33,7 @@ CONVERSIONS: tuple[Conversion, ...] = (
     stack_settings.of_releases,
     scratch.of_services,
 )
-"""Each sees the result of those before it."""
+"""The conversions in the order in which they run. Each sees the result of those before it."""
 INPUTS = frozenset(
     {
         "cluster",
@@ -44,7 +47,9 @@ INPUTS = frozenset(
         "volume",
     }
 )
-"""Most entries change only other kinds, such as tasks, and then cost no conversion."""
+"""The object kinds that conversions read and write. Most Raft entries change only other kinds, such as tasks,
+and so need no new conversion.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,16 +59,20 @@ class Converted:
     stored: ClusterState
     """The state as the Raft log has it, which is the same on managers of both releases."""
     state: ClusterState
-    """What all other code reads. Its objects have the versions of `stored`, which a leader checks."""
+    """The state that all other code reads. Its objects keep the versions that they have in `stored`, because
+    a leader checks the versions in commands against those.
+    """
     changes: tuple[Change, ...] = ()
     """What a leader commits to make `stored` equal to `state`, except for choices."""
 
 
 def convert(stored: ClusterState, earlier: ClusterState | None = None) -> Converted:
-    """Convert a state. One whose gate is open needs nothing, as its leader has committed all conversions.
+    """Convert a state to today's format.
 
-    Objects that are equal to those of the `earlier` result are shared with it, because watchers find changes
-    by identity.
+    A state whose gate is open is returned as it is, because its leader has committed all conversions.
+
+    Where a converted object equals the object in the `earlier` result, the earlier instance is reused,
+    because watchers detect changes by identity.
     """
     if stored.cluster is None or gate_is_open(stored):
         return Converted(stored, stored)
@@ -91,7 +100,10 @@ def advance(before: Converted, batch: Batch, index: int) -> tuple[Converted, boo
 
 
 def readable_by_previous(state: ClusterState) -> ClusterState:
-    """Return a converted state without what waits for the gate. Converting it again brings that back."""
+    """Return a converted state in a form that the previous release can read.
+
+    While the gate is closed, the choices are removed. Converting the result again brings them back.
+    """
     if gate_is_open(state):
         return state
     return state.with_unstamped(Delete("choice", item.id) for item in state.choices)

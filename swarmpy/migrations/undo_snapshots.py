@@ -1,6 +1,6 @@
-"""Finds the snapshots of a release that has none on record, as before 0.10.0.
+"""Finds the snapshots of a release that has no snapshot IDs on record, as before 0.10.0.
 
-Only the repository knows them all, so no conversion of the cluster state can store their IDs.
+This cannot be a conversion of the cluster state, because only the repository knows all snapshots.
 """
 
 from collections.abc import Iterable
@@ -12,7 +12,10 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def ids_before(state: ClusterState, release: Release, listing: Iterable[ResticSnapshot]) -> list[str]:
-    """Return the IDs, oldest first. A later one, such as a checkpoint's, has a volume's better copy."""
+    """Return the IDs of the snapshots that were taken before the release, oldest first.
+
+    If several have the same volume, the later one, such as a checkpoint's, has the better copy.
+    """
     wanted = "replaced" if release.data else "release", release.stack, release.number
     stored = (one for one in listing if MANIFEST in one.tags)
     found = [(one.time, "".join(one.values("snapshot")), one.scope) for one in stored]
