@@ -34,7 +34,7 @@ REKEY_FAILED = (
 
 
 class Autolock:
-    """Applies the unlock key of a manager's cluster state, and none on a worker.
+    """Applies the cluster's unlock key to a manager's key file. A worker's key file gets no unlock key.
 
     `manager` returns the running manager, if any. `is_worker` is true only once a demoted node has deleted
     its Raft log. `on_change` is called with whether autolock is on.
@@ -103,7 +103,8 @@ class Autolock:
         local = _unlock_key(manager.store.state)
         if local is None or self._keyring.uses(local):
             return None
-        # A manager that replays its log passes through retired keys, and through autolock being off.
+        # Confirm the key with a linearizable read. While a manager replays its log, its own state passes
+        # through retired keys, and through times when autolock was off.
         return _unlock_key(await manager.control.read_state())
 
     async def _rekey(self, unlock_key: str) -> None:

@@ -1,4 +1,4 @@
-"""Has the leader copy what only a departing node stores to another node, and waits for that."""
+"""Has the leader copy the data that only a departing node stores to another node, and waits for that."""
 
 import asyncio
 
@@ -9,12 +9,18 @@ from swarmpy.ports import RemoteError, TransportError
 TIMEOUT = 240.0
 """Seconds to wait for the copies. The CLI waits for longer."""
 LEADER_TIMEOUT = 10.0
-"""Seconds to wait for a leader that answers. A node can also leave a cluster that has none."""
+"""Seconds to wait for an answer from a leader. The wait is limited, so that a node can leave a cluster that
+has no leader.
+"""
 POLL_INTERVAL = 0.5
 
 
 async def hand_over(leader: LeaderClient, node_id: str) -> None:
-    """Return once the node stores no last copy, or no leader can tell. Raises FailedPrecondition."""
+    """Wait until the node no longer stores the only copy of anything.
+
+    Also return if no leader can say whether it does. Raises FailedPrecondition if the data cannot be copied,
+    or is still being copied after `TIMEOUT`.
+    """
     clock = asyncio.get_running_loop().time
     began = answered = clock()
     while clock() < answered + LEADER_TIMEOUT:

@@ -327,7 +327,10 @@ class ClusterMember:
         await self.stop()
 
     async def hand_over(self, node_id: str) -> None:
-        """Have the leader, if there is one, copy what only that node stores. Raises FailedPrecondition."""
+        """Have the leader copy the data that only the node `node_id` stores. Raises FailedPrecondition.
+
+        Does nothing if this node has no session with a leader.
+        """
         if self.connected:
             await hand_over(self._leader, node_id)
 
@@ -440,8 +443,11 @@ class ClusterMember:
         return await self._call_leader("control.join_raft", body, timeout=30.0 if new else 10.0)
 
     async def _call_leader(self, method: str, body: Body, *, timeout: float = 10.0) -> Body:
-        """Call the leader. A local leader is called directly, which works even without a valid
-        certificate. If this node has been made a worker, a local leader is that of a superseded log epoch.
+        """Call the leader.
+
+        If this node is the leader, it is called directly, which works even without a valid certificate. That
+        does not apply once the node has been made a worker: its manager then leads only a superseded log
+        epoch.
         """
         manager = self._manager if self._role == "manager" else None
         if manager is not None and manager.log.status().role is RaftRole.LEADER:

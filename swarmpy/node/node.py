@@ -164,10 +164,10 @@ class Node:
         return self._member is not None and await self._member.stop_tasks()
 
     async def stop(self, *, host_shutdown: bool = False) -> None:
-        """Stop the node, leaving containers and state in place.
+        """Stop the node, leaving containers and state in place, and notify the leader.
 
-        Notifies the leader. With `host_shutdown`, which says that `stop_tasks` has succeeded, it marks the
-        node down at once. Otherwise it expects a restart and waits longer than usual.
+        `host_shutdown` says that `stop_tasks` has succeeded. The leader then marks the node down at once.
+        Otherwise the leader expects the daemon to restart, and waits longer than usual.
         """
         for task in (self._join_task, self._resume_task):
             if task is not None:
@@ -338,7 +338,7 @@ class Node:
         return standalones
 
     async def hand_over(self, node_id: str) -> None:
-        """Wait until other nodes have what only that node stores. Raises FailedPrecondition."""
+        """Wait until other nodes have the data that only `node_id` stores. Raises FailedPrecondition."""
         if self._member is not None:
             await self._member.hand_over(node_id)
 
@@ -448,7 +448,10 @@ class Node:
             return True
 
     def _stranded_worker(self, cluster_id: str) -> ClusterMember | None:
-        """Return this node's membership if it is a worker of the cluster. Raises if it has a manager."""
+        """Return this node's membership if it is a worker of the cluster `cluster_id`, or else None.
+
+        Raises FailedPrecondition if that worker still has a session with a manager.
+        """
         member = self._member
         if member is None or member.is_manager or member.record.cluster_id != cluster_id:
             return None

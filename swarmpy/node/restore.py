@@ -1,4 +1,4 @@
-"""Prepares a restore: the new manager's identity and first state, and a check that the old ones are gone.
+"""Prepares a restore: the new manager's identity and first state, and a check that no old manager runs.
 
 Nothing here writes to the disk.
 """
@@ -53,7 +53,11 @@ class RestoredCluster:
 async def prepare(
     deps: NodeDependencies, request: RestoreRequest, hostname: str, own_id: str
 ) -> RestoredCluster:
-    """Make this machine the manager in the backup's state. A worker keeps `own_id`. Raises ClusterError."""
+    """Return the backup's state with this machine as its manager, and that manager's identity and record.
+
+    `own_id` is this machine's node ID if it is a worker of that cluster, and it keeps that ID. Raises
+    ClusterError.
+    """
     listening = addresses.resolve_listen(request.listen_address, deps.interfaces)
     advertised = addresses.resolve_advertise(request.advertise_address, listening, deps.interfaces)
     cluster = require_cluster(request.state)
@@ -89,7 +93,10 @@ async def prepare(
 
 
 def with_new_tokens(cluster: Cluster, random: Random) -> Cluster:
-    """Replace the join tokens, which may have been rotated since the backup, and those of a CA rotation."""
+    """Return the cluster with new join tokens, including those that a CA rotation in progress has prepared.
+
+    The backup's tokens must not work again, because they may have been rotated since the backup.
+    """
 
     def renewed(token: str) -> str:
         return token and make_token(parse_token(token).digest, random)
