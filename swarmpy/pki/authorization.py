@@ -55,8 +55,9 @@ class Rule:
     - `max_body`, `max_reply`: size limits in bytes; for a channel, per message in each direction.
     - `new_connection`: use a new connection, because the call tests whether one can be opened.
     - `max_pings`: a channel is dropped after this many unanswered pings, which are a second apart.
-    - `slow_server`: seconds for which a client waits for a server whose kernel answers, both to open the
-      channel and for its pings. To start again would only add to that server's load.
+    - `slow_server`: seconds for which a client keeps waiting for a slow server, as long as the server's
+      kernel answers. This applies both to opening the channel and to its pings. Reconnecting would only add
+      to that server's load.
     """
 
     method: str
@@ -106,7 +107,8 @@ _ALL_RULES = (
     # because decoding a message blocks the leader.
     Rule("session", "channel", _NODES, own_node=True, max_body=4 * MIB, max_reply=16 * MIB, slow_server=30),
     Rule("logs.publish", "channel", _NODES, own_node=True, max_body=1 * MIB),
-    # A session reconnects, but a stream's work is lost with it, so it outlasts 15 s of silence.
+    # A stream tolerates 15 s of silence, because its work is lost if it is dropped. A session just
+    # reconnects.
     Rule("stream.attach", "channel", _NODES, own_node=True, max_pings=13),
     Rule("image.request", "call", _NODES, own_node=True, max_body=1 * KIB, max_reply=1 * KIB),
     Rule("history.copy", "call", _NODES, own_node=True, max_reply=1 * KIB),
