@@ -9,7 +9,10 @@ class BindSources(Protocol):
     """The node's file system, as its Engine sees it."""
 
     async def inspect(self, path: str, *, details: bool) -> Source:
-        """Describe `path`, following symbolic links. Only `details` reads content. Raises OSError."""
+        """Describe `path`, following symbolic links. Raises OSError.
+
+        The content at the path is read only if `details` is set.
+        """
 
     async def create(self, path: str) -> None:
         """Create a directory and its parents, unless it exists. Raises OSError."""

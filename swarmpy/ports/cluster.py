@@ -41,15 +41,17 @@ class ManagersView:
 unused_read: ContextVar[list[tuple[ClusterState, ManagersView]] | None] = ContextVar(
     "unused_read", default=None
 )
-"""The linearizable read that authenticated the current request. It began after the request arrived, so the
-request's first read takes it from the list, which saves a round trip to the other managers.
+"""Holds the result of the linearizable read with which the current API request was authenticated. That read
+began after the request arrived, so the request's first own read can take the result from this list. This
+saves a round trip to the other managers.
 """
 
 
 class TaskLogFrame(msgspec.Struct, frozen=True, gc=False):
     """A chunk of a task's output or, if `problem` is set, a notice of missing output.
 
-    `time` is the Engine's timestamp of the line, if it has one. There is one per line, hence a Struct.
+    `time` is the Engine's timestamp of the line, if it has one. This is a Struct, and not a dataclass,
+    because one is created for every log line.
     """
 
     task_id: str
@@ -125,8 +127,10 @@ class ControlPlane(Protocol):
         """Inspect, repair and probe `networks` (full IDs; all if empty) on the nodes."""
 
     async def applied_versions(self, version: int) -> Mapping[str, int]:
-        """Return, by the ID of each connected node, the version of the cluster state that its network and
-        proxy are known to reflect. Repeated calls see it reach `version`.
+        """Return, by node ID, the cluster state version that each connected node is known to have applied.
+
+        That covers the node's networks and its proxy. If this is called repeatedly, each node's value
+        eventually reaches `version`.
         """
 
     async def network_sync_status(self, network_id: str) -> Mapping[str, NetworkSyncStatus]:
@@ -274,7 +278,7 @@ class LocalNode(Protocol):
         """Detach the container from `networks` (full IDs; all if empty). Unknown networks are ignored."""
 
     async def hand_over(self, node_id: str) -> None:
-        """Wait until other nodes have what only that node stores. Raises FailedPrecondition."""
+        """Wait until other nodes have the data that only `node_id` stores. Raises FailedPrecondition."""
 
     async def leave(self, *, force: bool = False) -> None:
         """Leave the cluster: stop and remove all tasks, and wipe the local state."""

@@ -60,7 +60,9 @@ class ObservedContainer:
     health: str = ""
     health_log: str = ""
     health_grace: int = 0
-    """How long after its start (ns) a health check that has never passed first makes it unhealthy."""
+    """Nanoseconds from the container's start until it becomes unhealthy, if its health check never passes. It
+    is 0 if the check has no start period.
+    """
     started_at: Instant = 0
     finished_at: Instant = 0
     ports: tuple[tuple[str, int, int], ...] = ()
@@ -142,7 +144,9 @@ class LogQuery:
     since: Instant = 0
     timestamps: bool = False
     until: Instant = 0
-    """If set, the lines from this time on are left out, but only after `tail` has counted them."""
+    """If set, the lines from this time on are left out. `tail` is applied before this limit, so it counts
+    those lines too.
+    """
 
 
 class Engine(Protocol):
@@ -173,7 +177,8 @@ class Engine(Protocol):
     async def check_health(self, container_id: str, duration: float) -> bool:
         """Run a container's health check, and return whether it passed. The Engine does not count the result.
 
-        It is not run while another runs, nor if the Engine's own is due within about `duration` seconds.
+        The check is not run while another check is running, or if the Engine's own next check is due within
+        about `duration` seconds.
         """
 
     async def create_hook(self, container_id: str, hook: Hook) -> str:
@@ -183,11 +188,14 @@ class Engine(Protocol):
         """
 
     async def run_hook(self, exec_id: str) -> tuple[int, str]:
-        """Start the command unless it was started before, and return its exit code once it has ended.
+        """Start the command unless it was started before, and return its exit code and output.
 
-        Only the call that starts it also gets the end of its output. Raises EngineError, with `conflict` as
-        for `create_hook`, and with `missing` if the exit code is lost: some minutes after the end, after a
-        restart of the Engine, or if the command wrote output after the call that started it had gone.
+        This waits until the command has ended. Only the call that starts the command gets output, and only
+        the last part of it.
+
+        Raises EngineError, with `conflict` as for `create_hook`, and with `missing` if the exit code is lost.
+        The Engine loses it some minutes after the command has ended, when the Engine restarts, and if the
+        command writes output after the call that started it has gone.
         """
 
     async def has_image(self, image: str) -> bool:
@@ -234,7 +242,8 @@ class Engine(Protocol):
     async def connected_containers(self, *, without: str) -> list[ObservedContainer]:
         """List all containers, running or not, that are on a swarmpy network and lack the label `without`.
 
-        One that the Engine cannot inspect is returned as last seen, or else without options and namespace.
+        A container that the Engine cannot inspect is returned as it was last seen. If it has never been
+        inspected, it has no options and no namespace.
         """
 
     async def rename(self, container_id: str, name: str) -> None:

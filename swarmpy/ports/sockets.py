@@ -25,7 +25,7 @@ class HostSocket:
 
 
 class Sockets(Protocol):
-    """Finds what containers and the host listen on and do, and the node's addresses and routes."""
+    """Inspects the sockets and activity of containers and the host, and the node's addresses and routes."""
 
     async def listening_ports(
         self, ports_by_pid: Mapping[int, frozenset[int]]
@@ -45,12 +45,15 @@ class Sockets(Protocol):
     async def is_server(self, pid: int, *, shares_network: bool) -> bool:
         """Return whether the process's container listens on a TCP port, a fixed UDP port or a socket file.
 
-        In a network namespace of its own, the loopback does not count. In one that it shares with the host or
-        with other containers, only the sockets of its own processes do.
+        If the container has its own network namespace, listeners on the loopback do not count. If it shares a
+        namespace with the host or with other containers, only the sockets of its own processes count.
         """
 
     async def activity(self, pid: int) -> Activity | None:
-        """Return the totals of the process and its descendants, or None if they cannot be read."""
+        """Return the total CPU time and disk traffic of the process and its descendants.
+
+        Return None if they cannot be read.
+        """
 
     async def probe(self, pid: int, probe: Probe) -> Answer:
         """Send an HTTP request from the process's namespace, and wait for its status without a timeout."""

@@ -15,7 +15,11 @@ class VolumeError(Exception):
 
 
 class ImagePath(NamedTuple):
-    """The files that an image has at a path. In a named volume, each `owner` follows its own image."""
+    """The files that an image has at a path.
+
+    Several services can share a named volume, and each tracks its own image's files there. `owner` names the
+    service.
+    """
 
     image_id: str
     path: str
@@ -42,9 +46,10 @@ class StagedVolume(Protocol):
     """Space for a volume's future content, on the volumes' file system but mounted by no container."""
 
     async def extract(self, archive: AsyncIterator[bytes], replaced: LocalVolume | None = None) -> None:
-        """Consume a tar archive, and return once its files are on disk. A truncated one is an error.
+        """Consume a tar archive, and return once its files are on disk. A truncated archive is an error.
 
-        Unless the archive has an entry for its top folder, that gets the owner and mode that `replaced` has.
+        If the archive has no entry for its top folder, that folder gets the owner and mode of the volume
+        `replaced`.
         """
 
     async def receive(self, link: CopyLink, kind: Pass, basis: LocalVolume | None = None) -> None:
@@ -54,8 +59,10 @@ class StagedVolume(Protocol):
         """
 
     async def fill(self, write: Callable[[str], Awaitable[None]], entry: str) -> None:
-        """Have `write` create the directory `entry` in the one whose path it gets, and return once its files
-        are on disk. The volume gets that directory's owner and mode.
+        """Call `write` with the staging directory's path, and return once its files are on disk.
+
+        `write` must create the subdirectory `entry` there. That subdirectory becomes the volume's content,
+        and the volume gets its owner and mode.
         """
 
     async def size(self) -> int:
@@ -78,8 +85,9 @@ class Volumes(Protocol):
         """Return the volume `name`, or all volumes, with their containers but without sizes."""
 
     async def foreign_writers(self, cluster_id: str) -> list[ForeignWriter]:
-        """Return what the running containers that are no tasks of this cluster mount writable. A volume that
-        is bound to a folder is listed under its name and under that path.
+        """Return the volumes and paths that running containers mount writable, except this cluster's tasks.
+
+        A volume that is bound to a folder is listed twice: under its name and under the folder's path.
         """
 
     async def exists(self, name: str) -> bool:
@@ -98,13 +106,17 @@ class Volumes(Protocol):
         """Record which files of a volume the Engine copied from an image, unless that is on record."""
 
     async def update_image_files(self, name: str, files_of: ImagePath, *, removes: bool = True) -> None:
-        """Replace the recorded files of a volume, which may be in use, with those of this image. What tasks
-        have added, changed or deleted stays so. Without `removes`, a later call does the removals.
+        """Replace the files that an earlier image put in a volume with those of this image.
+
+        The volume may be in use. Files that tasks have added, changed or deleted stay as they are. Without
+        `removes`, files that the new image lacks are left for a later call to remove.
         """
 
     async def copy_folder(self, name: str, files_of: ImagePath, container_id: str) -> None:
-        """Give a volume the files that another container has at its path, without those of its mounts.
-        A volume that has anything but the files of its own image stays as it is.
+        """Give a volume the files that the container `container_id` has at `files_of.path`.
+
+        Files in that container's mounts are left out. The volume stays as it is if it has anything other than
+        the files of its own image.
         """
 
     async def kept_files(self, name: str, owner: str) -> tuple[str, ...]:
@@ -117,7 +129,10 @@ class Volumes(Protocol):
         """Return whether the volume's disk can afford to keep data that no task needs."""
 
     async def create_folders(self, wanted: VolumeFolders) -> None:
-        """Give a volume its folders and committed files. Any user may write to those, and to a new volume."""
+        """Give a volume its folders and the files from its git commit.
+
+        Any user may write to those folders and files, and to the top folder of a new volume.
+        """
 
     async def create_scratch_folder(self, path: str) -> None:
         """Create a scratch bind source if it is missing. Any user may write to it."""
@@ -138,8 +153,9 @@ class Volumes(Protocol):
         """Return the volume's mark, or None if it has no readable one."""
 
     async def write_mark(self, name: str, mark: Mark) -> None:
-        """Durably store a mark with a volume of the `local` driver, outside its data, unless it has a later
-        one. The mark is removed with the volume.
+        """Durably store a mark with a volume of the `local` driver, outside its data.
+
+        Does nothing if the volume has a later mark. The mark is removed with the volume.
         """
 
     async def remove(self, name: str) -> None:
