@@ -176,7 +176,10 @@ class ClusterState:
         return self.indexes["service", "network"].get(network_id)
 
     def services_with_fixed_addresses(self, network_id: str) -> list[Service]:
-        """Return the services whose current, held or previous spec has one on a network, sorted by ID."""
+        """Return the services that ask for a fixed address on a network, sorted by ID.
+
+        A service's current, held and previous specs all count.
+        """
         rows = self.indexes["service", "fixed"].get(network_id)
         return sorted(rows.values(), key=lambda service: service.id) if rows else []
 
@@ -194,7 +197,7 @@ class ClusterState:
         return list(self.indexes["service", "requires"].get(name.lower(), {}).values())
 
     def services_joining(self, name: str) -> list[Service]:
-        """Return the services that ask for the namespaces of the one named `name`, in no set order."""
+        """Return the services that ask to share the namespaces of the service `name`, in no set order."""
         return list(self.indexes["service", "joins"].get(name.lower(), {}).values())
 
     def service_named(self, name: str) -> Service | None:

@@ -100,6 +100,6 @@ class _Key[O: Object]:
 
 
 def cached_by_table[O: Object, R](derive: Callable[[Table[O]], R]) -> Callable[[Table[O]], R]:
-    """Decorate a function of one table, so that it keeps its results for the last two."""
+    """Decorate a function of one table, so that it caches its results for the last two tables."""
     cached = lru_cache(maxsize=2)(lambda key: derive(key.table))
     return wraps(derive)(lambda table: cached(_Key(table.history[-1], table)))
