@@ -1,6 +1,6 @@
 """Has the leader take a snapshot before a release or a command changes data, and waits for it.
 
-`control` must have the whole cluster state. See docs/design/snapshots.md.
+Each `control` argument must show the whole cluster state, not one user's view. See docs/design/snapshots.md.
 """
 
 import asyncio
@@ -51,18 +51,21 @@ class Control(Protocol):
 
 @dataclass(slots=True)
 class Kept:
-    """What came of a snapshot. It is empty if snapshots are off."""
+    """The outcome of a snapshot.
+
+    If snapshots are off, it is empty, except that `keep_held` reports the local copies that it has made.
+    """
 
     notes: list[str] = field(default_factory=list)
-    """A line for each volume that it has, with the command that brings its data back."""
+    """A line for each volume in the snapshot, with the command that brings the volume's data back."""
     errors: dict[Key, str] = field(default_factory=dict)
-    """The volumes that it should have, each with the reason why it does not."""
+    """The volumes that the snapshot should have but lacks, each with the reason."""
     warnings: list[str] = field(default_factory=list)
     """A line for each volume with an error, and for each that was left out."""
     volumes: list[VolumeSnapshot] = field(default_factory=list)
-    """The volumes that it has."""
+    """The volumes that the snapshot has."""
     unread: set[Key] = field(default_factory=set)
-    """The volumes that no snapshot reads."""
+    """The volumes that are left out of all snapshots."""
     id: str = ""
 
 
@@ -77,8 +80,11 @@ async def keep(
     required: Iterable[Key] = (),
     skipped: Iterable[VolumeSnapshot] = (),
 ) -> Kept:
-    """Take a snapshot. One before a release has only its local copies on return, and does not try the
-    `skipped` volumes, which have their errors.
+    """Take a snapshot, and wait for it for at most `timeout` seconds.
+
+    For a snapshot before a release, this returns as soon as the local copies exist, before they are stored.
+    The release fails without a copy of the `required` volumes. The `skipped` volumes are not tried, and keep
+    the errors that they have.
     """
     state = await control.read_state()
     key = derive_id("snapshot", state.version, *scope.tags, *(node_id for _, node_id in scope.volumes))
@@ -106,8 +112,9 @@ async def keep(
 
 
 async def keep_held(control: Control, open_stream: OpenStream, scope: SnapshotScope) -> Kept:
-    """Keep the data of held volumes that is about to be replaced. With snapshots turned off, their nodes
-    keep it. Raises ClusterError.
+    """Save the data of held volumes that is about to be replaced. Raises ClusterError.
+
+    The data goes into a snapshot. If snapshots are turned off, the volumes' nodes keep local copies instead.
     """
     state = await control.read_state()
     if _takes_snapshots(state):
@@ -151,9 +158,10 @@ async def with_data(
 async def keep_on_nodes(
     state: ClusterState, open_stream: OpenStream, keys: Sequence[Key], number: int, cause: str
 ) -> list[Key]:
-    """Have the nodes copy the held volumes, which `cause` keeps from being stored, and return those copied.
+    """Have the nodes make local copies of the held volumes in `keys`, and return those that were copied.
 
-    Record a snapshot with the copies' `number` before the holds end. Raises FailedPrecondition.
+    `cause` says why the data cannot be stored in a repository, for the error message. Before the holds end,
+    the caller must record a snapshot with the copies' `number`. Raises FailedPrecondition.
     """
     copied: list[Key] = []
     try:
@@ -170,15 +178,21 @@ async def keep_on_nodes(
 
 
 async def before_release(control: Control, need: Need) -> Kept:
-    """Wait until the release may begin. Raises FailedPrecondition if it may not."""
+    """Take the snapshot that precedes a release, and wait until the release may begin.
+
+    Raises FailedPrecondition if the release must not begin, because a volume that it requires was not copied.
+    """
     state = await control.read_state()
     if not _takes_snapshots(state):
         return Kept()
-    entries = saved.volume_entries(state) if need.is_rollback else {}  # it waits for no copy that may fail
+    # A rollback skips the volumes whose last snapshot failed, so that it does not wait for a copy that may
+    # fail.
+    entries = saved.volume_entries(state) if need.is_rollback else {}
     failing = [entry for key, entry in entries.items() if entry.error and key in need.scope.volumes]
     kept = await keep(control, need.scope, RELEASE_WAIT, need.required, failing)
     state = await control.read_state()
-    lacking = {key for key, error in kept.errors.items() if error != saved.MISSING}  # nothing is left to lose
+    # A volume that no longer exists has no data to lose.
+    lacking = {key for key, error in kept.errors.items() if error != saved.MISSING}
     failed = sorted(lacking & need.required.keys() - kept.unread - local_copies.after_failures(state))
     if failed:
         service = min(need.required[failed[0]])
@@ -197,7 +211,7 @@ async def before_release(control: Control, need: Need) -> Kept:
 
 
 def way_back(state: ClusterState, snapshot_id: str, keys: Iterable[Key]) -> list[str]:
-    """Return a line for each volume, with the command that takes it back to a snapshot."""
+    """Return a line for each volume, with the command that restores the volume from the snapshot."""
     commands = (saved.restore_command(state, key, snapshot_id, overwrite=True) for key in keys)
     return [f"To get the earlier data back: {command}" for command in commands]
 
@@ -205,10 +219,14 @@ def way_back(state: ClusterState, snapshot_id: str, keys: Iterable[Key]) -> list
 def ways_back_since(
     before: ClusterState, state: ClusterState, names: Container[str], *, overwrite: bool = False
 ) -> Iterator[str]:
-    """Yield `way_back` for those of the named volumes whose data was replaced between the two states, or
-    what became of an old copy. With `overwrite`, data that is not on record as one may be unrelated.
+    """Yield notes on how to get back the data of the volumes in `names` that was replaced between two states.
 
-    If the operation began again under a new leader, only its last snapshot has every write.
+    For replaced data, the note has the command that restores it (see `way_back`). For a replaced old copy,
+    the note says where that copy can be read. With `overwrite`, only a copy that was on record as old counts
+    as one, because other data of that name may be unrelated.
+
+    Each volume's last snapshot is used. If the operation began again under a new leader, only that snapshot
+    has every write.
     """
     latest: dict[Key, str] = {}
     for run in saved.history(state, scoped=True):
@@ -229,7 +247,10 @@ def ways_back_since(
 
 
 async def copy_ahead(open_stream: OpenStream, state: ClusterState, stack: str) -> None:
-    """Update the local copies of a stack's volumes without a freeze, which shortens its next release."""
+    """Update the local copies of a stack's volumes, without freezing its tasks.
+
+    The snapshot before the stack's next release then has less to copy.
+    """
     entries = saved.volume_entries(state)
     keys = list(saved.data_of(state, history.service_names(state, stack)))
     if (takeover := state.takeovers.get(stack)) is not None and takeover.precedes_release:
@@ -250,7 +271,8 @@ async def copy_ahead(open_stream: OpenStream, state: ClusterState, stack: str) -
             holds=local_copies.on_node(state, node.id),
         )
         async with open_call(open_stream, node, ss.SAVE, params) as stream:
-            while "progress" in await stream.recv():  # it is closed at `ready`, before any freeze
+            # The stream is closed when the node reports `ready`, which is before it freezes any task.
+            while "progress" in await stream.recv():
                 pass
         return ""
 

@@ -1,7 +1,7 @@
-"""Keeps an old copy of a volume before a move, a restore or an import replaces it.
+"""Saves an old copy of a volume before a move, a restore or an import replaces it.
 
-One that may have unique writes goes into a snapshot. If that fails, its node renames it just before the
-commit, which needs no space. Everything here raises ClusterError.
+An old copy that may have writes which exist nowhere else goes into a snapshot. If the snapshot fails, the
+node renames the copy just before the commit, which needs no disk space. Everything here raises ClusterError.
 """
 
 import logging
@@ -25,8 +25,10 @@ logger = logging.getLogger(__name__)
 async def is_on(
     open_stream: OpenStream, state: ClusterState, node: Node, name: str, users: Collection[VolumeUser]
 ) -> bool:
-    """Return whether the node has an old copy. A node that has joined again has no records, so there the
-    volume's mark must name one of `users`.
+    """Return whether the node has an old copy of the volume.
+
+    A node that has left and joined again has no volume records. On such a node, the volume counts as an old
+    copy if its mark names one of `users`.
     """
     record = state.volume_on(name, node.id)
     if is_path(name) or (record is not None and not record.provisional):
@@ -36,7 +38,10 @@ async def is_on(
 
 
 async def store(control: Control, open_stream: OpenStream, node: Node, names: Iterable[str]) -> Kept:
-    """Take a snapshot of the old copies that may have unique writes. `errors` has those that it lacks."""
+    """Take a snapshot of the old copies that may have writes which exist nowhere else.
+
+    The result's `errors` lists the copies that the snapshot lacks.
+    """
     state = await control.read_state()
     unique = tuple(name for name in names if not copies.is_superseded(state, state.volume_on(name, node.id)))
     try:
@@ -54,7 +59,7 @@ async def store(control: Control, open_stream: OpenStream, node: Node, names: It
 
 
 async def rename_unstored(control: Control, open_stream: OpenStream, node: Node, kept: Kept) -> None:
-    """Give the held copies that `store` has not stored another name, and add that to the notes."""
+    """Rename the held old copies that `store` could not save, and add a note on each to `kept`."""
     for (name, _), reason in kept.errors.items():
         found = await find_volumes(open_stream, node, name, survey=(name,))
         if is_path(name) or not all(one.on_disk for one in found):

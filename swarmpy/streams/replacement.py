@@ -5,8 +5,8 @@
 3. A snapshot keeps the present data.
 4. Each volume is marked as written, and its node then puts the staged data in place.
 
-Nothing changes before the last step, so an attempt that ends earlier needs no undoing. One that a new leader
-must finish stores its progress, in a subclass. See docs/design/data-rollback.md.
+Nothing changes before the last step, so an attempt that ends earlier needs no undoing. If a new leader must
+be able to finish the replacement, a subclass stores its progress. See docs/design/data-rollback.md.
 """
 
 from collections.abc import Mapping, Sequence
@@ -34,7 +34,7 @@ class Part:
     name: str
     node: Node
     staging: AbstractAsyncContextManager[Stream]
-    """Has the node stage the data, and yields the stream that awaits the commit."""
+    """A context manager that has the node stage the data, and yields the stream that awaits the commit."""
     is_old_copy: bool = False
 
     @property
@@ -44,9 +44,11 @@ class Part:
 
 
 class Replacement:
-    """All attempts at one replacement have the same `holder`, so that none waits for the holds of the last.
+    """Replaces the data of a set of volumes, in one or more attempts.
 
-    `reason` names the operation to users. With `keeps`, nothing is replaced unless the present data is kept.
+    All attempts use the same `holder`, so that an attempt need not wait for the previous attempt's holds to
+    expire. `reason` names the operation to users. With `keeps`, nothing is replaced unless the present data
+    has been saved.
     """
 
     def __init__(
@@ -91,7 +93,9 @@ class Replacement:
         try:
             await commit(stream)
         except AlreadyExists, FailedPrecondition:
-            if not is_replicated:  # a node refuses before it writes, but a replica can fail after its rename
+            # A node refuses a commit before it writes, so the volume is unchanged. But the commit of a
+            # replicated volume can fail after its rename.
+            if not is_replicated:
                 self.written = before
             raise
 
@@ -101,7 +105,7 @@ class Replacement:
         """Act once all data is staged, before any task is stopped."""
 
     async def _keep(self, parts: Sequence[Part], leases: Mapping[str, Lease]) -> None:
-        """Take the snapshot of the present data. This one is for a single volume."""
+        """Take the snapshot of the present data. This default implementation handles exactly one volume."""
         (part,) = parts
         if part.is_old_copy:
             self.kept = await old_copies.store(self._control, self._open_stream, part.node, [part.name])

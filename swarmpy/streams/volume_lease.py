@@ -44,7 +44,10 @@ class Lease:
 
     @asynccontextmanager
     async def held(self) -> AsyncIterator[None]:
-        """Keep the volumes' tasks stopped for the block, which begins once they have. Raises ClusterError."""
+        """Keep the volumes' tasks stopped during the block, which begins once they have stopped.
+
+        Raises ClusterError.
+        """
         state = await self._control.read_state()
         self._check_engines(state)
         try:
@@ -71,7 +74,8 @@ class Lease:
     async def keep_replaced(self, open_stream: OpenStream, node: Node, skipped: Container[str] = ()) -> Kept:
         """Take a snapshot of the node's held volumes, whose data is about to be replaced.
 
-        It has every write, because no task has run since. Raises ClusterError if the data was not kept.
+        The snapshot has every write, because the holds keep tasks from running. Raises ClusterError if the
+        data was not saved.
         """
         names = tuple(name for name in self._names if name not in skipped)
         scope = SnapshotScope(
@@ -106,9 +110,10 @@ class Lease:
         return not all(is_quiesced(state, name, node.id) for name in self._names)
 
     def _check_engines(self, state: ClusterState) -> None:
-        """Raise Unavailable rather than take tasks out of service for work that an Engine cannot do.
+        """Raise Unavailable if tasks would have to stop although a node is too unhealthy for the work.
 
-        A failed disk may still be readable, so a rescue of its data is worth the attempt.
+        A node with a failed disk is not refused: the disk may still be readable, so a rescue of its data is
+        worth the attempt.
         """
         if not any(self._is_in_use(state, node) for node in self._nodes):
             return

@@ -110,7 +110,7 @@ class Move:
     async def _old_copies(
         self, state: ClusterState, names: tuple[str, ...], source: Node, target: Node
     ) -> list[str]:
-        """Return those of the volumes of which the target has an old copy."""
+        """Return the volumes among `names` of which the target has an old copy."""
         users = {user for name in names if (one := state.volume_on(name, source.id)) for user in one.users}
         return [
             name for name in names if await old_copies.is_on(self._open_stream, state, target, name, users)
@@ -119,7 +119,7 @@ class Move:
     async def _open_copies(
         self, stack: AsyncExitStack, names: tuple[str, ...], old: list[str], source: Node, target: Node
     ) -> list[VolumeCopy]:
-        """Have the target make its checks, before any task is stopped."""
+        """Open a copy of each volume, so that the target makes its checks before any task is stopped."""
         copies = []
         occupied = []
         total = 0
@@ -170,8 +170,10 @@ class Move:
                     await self._report(self.status)
 
     async def _mark(self, names: tuple[str, ...], source: Node, target: Node) -> None:
-        """Note the move on both nodes, in case the cluster is restored from an earlier backup. If the move
-        fails after all, the next task on the source marks its volumes again.
+        """Record the move in the volumes' marks on both nodes.
+
+        The marks are needed if the cluster is restored from a backup from before the move. If the move fails
+        after all, the next task that starts on the source marks its volumes again.
         """
         state = await self._control.read_state()
         writes = []
@@ -189,12 +191,12 @@ class Move:
         try:
             async with open_call(self._open_stream, node, vs.MARK, params) as stream:
                 await expect(stream, "end")
-        except ClusterError as error:  # a full disk must not keep a volume from leaving it
+        except ClusterError as error:  # a full disk must not keep a volume from being moved off it
             logger.warning("cannot mark a volume: volume=%s node=%s error=%s", name, node.hostname, error)
 
 
 def _check_target(before: ClusterState, now: ClusterState, old: list[str], target: Node) -> None:
-    """Raise Unavailable if the target has become sick, or one of its old copies has come into use."""
+    """Raise Unavailable if the target has become unhealthy, or one of its old copies has come into use."""
     if problem := sickness.describe(now.nodes.get(target.id)):
         raise Unavailable(f"{problem}: repair it, or choose another node")
     for name in old:
