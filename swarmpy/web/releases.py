@@ -48,7 +48,7 @@ async def changes(upstream: Upstream, stack: str, number: str) -> Json:
 async def last_lines(upstream: Upstream, stack: str, number: str) -> Json:
     """Return the last log lines of the tasks that made a release fail.
 
-    Those that could not be read when it failed come from the log history.
+    If a task's lines could not be read when the release failed, they are taken from the log history.
     """
     reply: Json = await upstream.get(f"/swarmpy/v1/stacks/{stack}/releases/{number}/logs")
     for task in reply["tasks"]:
@@ -66,7 +66,10 @@ async def build_log(upstream: Upstream, stack: str, number: str) -> Json:
 
 
 async def preview_rollback(upstream: Upstream, stack: str, number: str) -> Json:
-    """Return what a rollback to a release would change, and the `current` release that this holds for."""
+    """Return what a rollback to a release would change.
+
+    `current` in the result is the latest release, for which the preview is valid.
+    """
     releases = (await history(upstream, stack))["releases"]
     plan = await upstream.post(f"/swarmpy/v1/stacks/{stack}/rollback", {"To": int(number)}, plan="true")
     current = releases[-1]["number"] if releases else 0
@@ -81,7 +84,7 @@ async def preview_rollback(upstream: Upstream, stack: str, number: str) -> Json:
 
 
 async def roll_back(upstream: Upstream, stack: str, body: Json) -> Json:
-    """Return to the release `to`, if the latest is still the `current` one that the user has seen."""
+    """Roll back to the release `to`, if the latest release is still `current`, which the user has seen."""
     if type(body.get("to")) is not int or type(body.get("current")) is not int:
         raise RequestError(400, "invalid request: `to` and `current` must be release numbers")
     request = {"To": body["to"], "Current": body["current"]}

@@ -16,7 +16,7 @@ from swarmpy.web.upstream import Json
 
 _CONTAINER = "TaskTemplate.ContainerSpec"
 _SALT = secrets.token_bytes(16)
-"""Keeps a viewer from checking guesses of hidden values against a revision."""
+"""Salts the hash in `revision`, so that a viewer cannot use it to test guesses of hidden values."""
 
 
 def _each(show: Callable[[Any], str]) -> Callable[[Any], list[str]]:
@@ -110,7 +110,10 @@ def differences(old: Json, new: Json) -> list[Json]:
 
 
 def _leaves(value: Any, path: str = ".") -> Json:
-    """Flatten nested objects to their values by path. Clients differ in whether they send empty values."""
+    """Flatten nested objects to their values by path.
+
+    Empty values are dropped, because some clients send them and others omit them.
+    """
     if not isinstance(value, dict):
         return {path: value} if value else {}
     return {at: leaf for key, item in value.items() for at, leaf in _leaves(item, f"{path}{key}.").items()}

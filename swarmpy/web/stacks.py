@@ -1,4 +1,4 @@
-"""A stack's daily work for the dashboard: its site, its data, and its repository's variables and builds."""
+"""The dashboard's operations on a stack: its site, its data, and its repository's variables and builds."""
 
 import json
 from contextlib import aclosing
@@ -57,7 +57,10 @@ async def take_snapshot(upstream: Upstream, stack: str, _body: Json) -> Json:
 
 
 async def plan_data_rollback(upstream: Upstream, stack: str, body: Json) -> Json:
-    """Return what a return to the `snapshot` would do, and the `current` release that this holds for."""
+    """Return what a rollback with data to the `snapshot` would do.
+
+    `current` in the result is the latest release, for which the plan is valid.
+    """
     releases = (await upstream.get(f"/swarmpy/v1/stacks/{stack}/releases"))["releases"]
     plan = await _data_rollback(upstream, stack, {"Snapshot": _snapshot(body)}, plan="true")
     steps = (*plan["steps"], *plan["leftovers"])
@@ -80,13 +83,13 @@ async def plan_data_rollback(upstream: Upstream, stack: str, body: Json) -> Json
 
 
 async def roll_back_data(upstream: Upstream, stack: str, body: Json) -> Json:
-    """Begin a return to the `snapshot`, if the latest release is still the `current` one of its plan."""
+    """Begin a rollback with data to the `snapshot`, if the latest release is still the plan's `current`."""
     request = {"Snapshot": _snapshot(body), "Current": field(body, "current", int)}
     return {"release": (await _data_rollback(upstream, stack, request))["release"]}
 
 
 def _snapshot(body: Json) -> str:
-    if not (key := field(body, "snapshot", str)):  # the API would choose one
+    if not (key := field(body, "snapshot", str)):  # without an ID, the API would choose a snapshot itself
         raise RequestError(400, "invalid request: `snapshot` must be an ID")
     return key
 
@@ -117,7 +120,7 @@ async def refresh_clone(upstream: Upstream, stack: str, _body: Json) -> Json:
 
 
 async def variables(upstream: Upstream, stack: str) -> Json:
-    """Return the `name` and `path` of each stored variable. No value is asked for."""
+    """Return the `name` and `path` of each stored variable. The values are not requested from the API."""
     reply = await upstream.get(f"/swarmpy/v1/stacks/{stack}/env")
     return {
         "variables": [{"name": one["name"], "path": one["path"]} for one in reply["variables"] if one["name"]]

@@ -10,7 +10,10 @@ import { changesTable } from "./views/settings.js";
 
 const MAX_REPLICAS = 100000;
 
-/** Whether the user's role covers a stack or, given null, the cluster. A deployer also sees previews, but has none. */
+/**
+ * Whether the user's role covers a stack or, given null, the cluster. A deployer can also see previews, but their role
+ * does not cover a preview.
+ */
 export const deploys = (stack) => may("admin") || (may("deploy") && store.permissions.stacks.includes(stack));
 
 export function button(stack, label, onclick, isPossible = true) {

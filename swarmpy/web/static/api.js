@@ -9,7 +9,9 @@ const DOWNLOAD_LIFETIME = 60_000;
 /** Whether the cluster serves the page, so that users sign in. `swarmpy dashboard` has no TLS. */
 export const isHosted = location.protocol === "https:";
 
-/** Move the token from the address bar to storage, which unlike a cookie belongs to this port alone. */
+/**
+ * Move the token from the address bar to local storage. Unlike a cookie, that storage is not shared with other ports.
+ */
 export function adoptToken() {
   const found = /^#token=([\w-]+)$/.exec(location.hash);
   if (!found) return;
@@ -17,7 +19,8 @@ export function adoptToken() {
   history.replaceState(null, "", "#/");
 }
 
-// A session is in the tab's own storage, and so ends with the browser, unless the user stays signed in.
+// A session is kept in the tab's own storage, and so ends when the browser is closed. If the user chooses to stay
+// signed in, it is kept in local storage.
 const stored = () => sessionStorage.getItem(TOKEN_KEY) ?? localStorage.getItem(TOKEN_KEY);
 const token = () => stored() ?? "none";
 
@@ -75,7 +78,7 @@ export async function download(path, body, name, onProgress) {
   setTimeout(() => URL.revokeObjectURL(href), DOWNLOAD_LIFETIME);
 }
 
-/** Return what the server says of the connection. A session that it refuses is forgotten. */
+/** Ask the server about the current session, and return its reply. A session that the server refuses is forgotten. */
 export async function checkSession() {
   if (isHosted && !stored()) {
     otherTabs.postMessage("");
@@ -99,7 +102,9 @@ export async function signIn(userToken, staysSignedIn) {
   (staysSignedIn ? localStorage : sessionStorage).setItem(TOKEN_KEY, session);
 }
 
-/** Keep the session from its idle timeout for as long as someone uses the page. Nothing else renews it. */
+/**
+ * Renew the session on user input, so that it does not time out while someone uses the page. Nothing else renews it.
+ */
 export function renewAfterInput() {
   let renewedAt = -Infinity;
   function renew() {

@@ -63,7 +63,7 @@ export function empty(iconName, title, ...text) {
 
 export const loading = (error) =>
   error ? empty("alert", "Cannot load this", error) : h("div.empty.loading", "Loading…");
-/** Like `loading`, for the plan of an action. Its error is the reason why that is not possible now. */
+/** Like `loading`, for the plan of an action. An error is shown as the reason why the action is not possible now. */
 export const checking = (error) => (error ? notice("bad", prose(error)) : loading());
 export const notice = (tone, ...text) =>
   h("p.notice", { class: tone }, icon(tone === "ok" ? "check" : "alert"), h("span", text));

@@ -30,7 +30,7 @@ export function openDialog(options) {
   return current.controller.signal;
 }
 
-/** Show a message. One with warnings stays until it is dismissed. */
+/** Show a message. A message with warnings stays until it is dismissed. */
 export function toast(text, warnings) {
   const item = { key: serial++, text, warnings };
   toasts = [...toasts, item];

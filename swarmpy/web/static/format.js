@@ -35,7 +35,7 @@ export function dayAndTime(date) {
   return `${date.toLocaleDateString("en", { month: "short", day: "numeric" })} ${clock(date)}`;
 }
 
-/** A message of the API for someone without a terminal: with local times, and without the clauses that have flags. */
+/** Reword an API message for someone without a terminal: use local times, and drop the clauses that mention flags. */
 export function prose(message) {
   const clauses = message.split("\n")[0].split(/(?<=[.;:])(?= )|(?=, or )/);
   const text = clauses.filter((clause, index) => index === 0 || !/\s--[a-z]/.test(clause)).join("");

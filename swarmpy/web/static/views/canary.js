@@ -9,7 +9,10 @@ import { milliseconds, percent } from "./traffic.js";
 
 const TONES = { running: "busy", paused: "warn", promoted: "ok", aborted: "bad", replaced: "idle" };
 
-/** A button that confirms `effect`. The request names the canary shown, so that it cannot apply to a later one. */
+/**
+ * A button whose dialog describes `effect` and asks for confirmation. The request names the canary that is shown, so
+ * that it cannot apply to a later canary.
+ */
 function control(service, action, verb, effect) {
   const canary = service.canary?.active ? service.canary.id : null;
   const subject = `the ${canary === null ? "update" : "canary"} of ${service.name}`;

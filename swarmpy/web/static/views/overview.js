@@ -30,7 +30,10 @@ const labels = (table) =>
 let report = null;
 let viewers = 0;
 
-/** Return the polled report. Each asks all nodes, so other pages get one only when the problems change, or rarely. */
+/**
+ * Return the polled overview report. Each report queries all nodes. So while the overview page is not open, a new
+ * report is fetched only when the problems change, or every `BACKGROUND_INTERVAL`.
+ */
 export function overview() {
   const shown = () => [Math.floor(performance.now() / INTERVAL), labels("nodes"), labels("services")];
   const version = () => [store.problem?.kind, labels("problems"), viewers && shown()].join();

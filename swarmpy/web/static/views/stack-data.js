@@ -59,7 +59,10 @@ function planDetails({ target, volumes, variables, changes, notes }) {
   ];
 }
 
-/** Keep a dialog open on the release that returns the data, which goes on if that is closed. */
+/**
+ * Open a dialog that shows the progress of the release that restores the data. The release continues if the dialog is
+ * closed.
+ */
 function followReturn(stack, snapshot, history, number) {
   function body() {
     const release = history.data?.releases.find((one) => one.number === number) ?? { state: "running" };
@@ -185,7 +188,10 @@ export function stackData(stack, signal, { history, latest }) {
   let stored = null;
   let requested = 0;
 
-  /** Listing them makes the manager read the repository, so that is rare unless something is under way. */
+  /**
+   * Return the polled list of snapshots. Each listing makes the manager read the repository, so the list is fetched
+   * rarely, unless a snapshot is under way or the latest release changes.
+   */
   function snapshots() {
     const isRunning = () => stored?.data?.snapshots.some(({ state }) => state === "queued" || state === "running");
     const tick = () => isRunning() && Math.floor(Date.now() / BUSY_INTERVAL);

@@ -23,7 +23,7 @@ export function stackVariables(stack, signal, { history, latest }, failure) {
   const version = () => [changes, latest()?.number, latest()?.state].join(); // a rollback changes them too
   const change = (verb, body, message) => perform(`${base}/${verb}`, body, message).then(() => (changes += 1));
 
-  const isOwn = () => !history.data.follow.preview_of; // previews share theirs
+  const isOwn = () => !history.data.follow.preview_of; // a preview has no variables of its own
   const failureNotice = () => failure() && notice("warn", capitalize(failure().detail), ".");
 
   function set({ name, path } = { path: "" }) {
@@ -33,7 +33,7 @@ export function stackVariables(stack, signal, { history, latest }, failure) {
       typed[target.name] = target.value;
       refresh();
     };
-    /** Return what the user must agree to, if saving would destroy a value by surprise. */
+    /** Return the statement that the user must confirm if saving would unexpectedly destroy a stored value, or "". */
     function question() {
       const given = typed.variable.trim();
       if (!stored.data?.variables.some((row) => row.name === given && row.path === path)) return "";
