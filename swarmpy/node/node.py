@@ -253,11 +253,12 @@ class Node:
             restored = await restore.prepare(self._deps, request, _hostname(engine_info), own_id)
             membership, unlock_key = restored.record, require_cluster(restored.state).unlock_key
             await preflight.check_features(self._deps, require_cluster(restored.state))
-            if worker is not None:
-                await self._abort_membership()  # its containers go on, and the new manager adopts them
-            await preflight.check_disk(self._deps)
+            if worker is None:
+                await preflight.check_disk(self._deps)  # this wipes leftovers, so not for a member
             if reason := await preflight.manager_blocker(self._deps, membership.listen):
                 raise FailedPrecondition(reason)
+            if worker is not None:
+                await self._abort_membership()  # its containers go on, and the new manager adopts them
             try:
                 await self._start_member(
                     membership,

@@ -98,6 +98,25 @@ def test_old_managers_that_return_cannot_affect_the_restored_cluster() -> None:
     run(scene)
 
 
+def test_a_worker_that_cannot_be_a_manager_keeps_its_membership() -> None:
+    async def scene(it: Disaster) -> None:
+        worker, before = it.machines["w1"], it.containers("w1")
+        node_id = it.node("w1").view().node_id
+        request = RestoreRequest(it.backup, GRACE * SECOND, listen_address=worker.address)
+        it.destroy()
+        await until(it.cluster, lambda: not it.node("w1")._member.connected, 60)
+        worker.storage.capacity = worker.storage.used + (1 << 20)
+        assert "free some space" in await it.on("w1", it.node("w1").restore(request))
+        assert it.node("w1").view().node_id == node_id
+
+        worker.storage.capacity = None
+        await it.on("w1", it.node("w1").restore(request))
+        assert it.node("w1").view().is_manager
+        assert (it.node("w1").view().node_id, it.containers("w1") >= before) == (node_id, True)
+
+    run(scene)
+
+
 def test_nodes_find_a_manager_restored_at_an_old_address() -> None:
     async def scene(it: Disaster) -> None:
         before, host = it.containers("w1", "w2"), it.machines["m1"].host
