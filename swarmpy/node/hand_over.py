@@ -2,7 +2,7 @@
 
 import asyncio
 
-from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.errors import FailedPrecondition, Internal
 from swarmpy.node.leader_client import LeaderClient
 from swarmpy.ports import RemoteError, TransportError
 
@@ -29,8 +29,12 @@ async def hand_over(leader: LeaderClient, node_id: str) -> None:
         except RemoteError as error:
             if error.code == FailedPrecondition.__name__:
                 raise FailedPrecondition(error.message) from None
+            if error.code == Internal.code:
+                raise FailedPrecondition(
+                    "the leader could not check for snapshots that only this node has: see its log"
+                ) from None
             if error.code not in ("NotLeader", "Unavailable"):
-                return
+                return  # the cluster has removed this node, or this node is a copy of another
         except TransportError:
             pass
         else:

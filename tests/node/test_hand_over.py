@@ -32,16 +32,20 @@ async def test_it_outlasts_a_change_of_leader(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "error", [RemoteError("Unimplemented", "unknown method"), TransportError("no route")]
+    "error", [RemoteError("PermissionDenied", "node removed"), TransportError("no route")]
 )
-async def test_an_old_leader_or_none_holds_nothing_up(monkeypatch, error):
+async def test_a_removed_node_and_one_without_a_leader_can_leave(monkeypatch, error):
     monkeypatch.setattr(module, "LEADER_TIMEOUT", 0.05)
     assert await ask(monkeypatch, error) is error
 
 
 @pytest.mark.parametrize(
     ("reply", "message"),
-    [(RemoteError("FailedPrecondition", "no room"), "no room"), (COPYING, "try again later")],
+    [
+        (RemoteError("FailedPrecondition", "no room"), "no room"),
+        (COPYING, "try again later"),
+        (RemoteError("Internal", "failed"), "could not check"),
+    ],
 )
 async def test_a_refusal_and_a_slow_copy_are_errors(monkeypatch, reply, message):
     monkeypatch.setattr(module, "TIMEOUT", -1)
