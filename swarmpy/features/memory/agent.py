@@ -131,11 +131,11 @@ class MemoryGuard(AgentPart):
         if not self._history:
             self._history = growth.resumed(self._saved, sample)
             self._saved = []
-        elif self._has_adopted(reading, tasks):
+        elif self._has_unsampled_old_task(reading, tasks):
             self._history = []
         self._history = growth.with_sample(self._history, sample)
 
-    def _has_adopted(self, reading: Reading, tasks: Mapping[str, int]) -> bool:
+    def _has_unsampled_old_task(self, reading: Reading, tasks: Mapping[str, int]) -> bool:
         """Return whether a task is new to the samples, although it has been running for a long time.
 
         That happens after the journal is lost, for example. The task's whole use would then count as growth,

@@ -62,7 +62,7 @@ class Replacement:
 
 
 @dataclass(slots=True)
-class WayBack:
+class UndoCommand:
     """A command that restores data, and the rows that `user` must get by running it."""
 
     command: str

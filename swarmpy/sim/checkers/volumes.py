@@ -78,8 +78,8 @@ class VolumeChecker:
             for old in self._writers():
                 if old.database != new.database or old.container is container:
                     continue
-                is_excused = old.disk is self._server and old.container.id in self._forgotten
-                if not is_excused and (needs or (old.disk is new.disk and old.source == new.source)):
+                is_exempt = old.disk is self._server and old.container.id in self._forgotten
+                if not is_exempt and (needs or (old.disk is new.disk and old.source == new.source)):
                     self._sim.report_violation(
                         "single-writer",
                         f"{container.name} started on {machine.name} while {old.container.name} runs on "

@@ -96,8 +96,8 @@ class CanaryScenario(LeaderFaultScenario):
             self.sim.report_violation("decision-once", f"the decisions about {image} were {made}")
         is_good = image.startswith(f"{GOOD}:") and not self._user_aborted
         # A power cut ends the canary's tasks, which counts against it.
-        excused = is_good and found.state == "aborted" and found.reason.startswith(("task ", "requested"))
-        if found.state != ("promoted" if is_good else "aborted") and not excused:
+        is_exempt = is_good and found.state == "aborted" and found.reason.startswith(("task ", "requested"))
+        if found.state != ("promoted" if is_good else "aborted") and not is_exempt:
             self.sim.report_violation("right-decision", f"{image} was {found.state}: {found.reason}")
         self._user_aborted = False
 

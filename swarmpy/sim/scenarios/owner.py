@@ -35,7 +35,7 @@ from swarmpy.streams import backup_file
 
 SHAPES = ((1, 1), (1, 2), (1, 0), (1, 2), (3, 0))
 """Managers and workers, by seed."""
-STEPS, FINAL_WAYS_BACK = 8, 2
+STEPS, FINAL_UNDOS = 8, 2
 FAULT_DELAYS = (0.02, 0.2, 0.6, 1.2, 2.0, 4.0)
 """Seconds from the start of a command to its fault, give or take a half."""
 WRITE_INTERVAL = 1.0
@@ -178,7 +178,7 @@ class OwnerScenario(OperatedScenario):
         await self.owner.begin()
         for _ in range(STEPS):
             await self.owner.step()
-        await self.owner.finish(FINAL_WAYS_BACK)
+        await self.owner.finish(FINAL_UNDOS)
         await self.owner.rehearse()
 
 

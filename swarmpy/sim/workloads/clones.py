@@ -10,7 +10,7 @@ from swarmpy.sim.workloads.shops import Code, Shop
 
 CLONE = "trial"
 """The name of the clone. The deployer may deploy a stack of this name too."""
-_WAY_BACK = re.compile(rf"swarmpy stack rollback --data --(?:to \d+|at \w+) {CLONE}")
+_UNDO_COMMAND = re.compile(rf"swarmpy stack rollback --data --(?:to \d+|at \w+) {CLONE}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,13 +57,13 @@ class CloningOwner(Owner):
                 "not-stuck", f"the source's file does not deploy to its clone: {result.output.text}"
             )
 
-        way_back, replaced = await self._copy(shop, clone, "--overwrite ", self._rng.choice((None, past)))
+        undo_command, replaced = await self._copy(shop, clone, "--overwrite ", self._rng.choice((None, past)))
         if not self._applications.is_serving(clone.name, code.web):
             self._violate("clone", f"--overwrite has taken {code.web} from the clone")
-        if way_back and replaced:
-            result = await self._run(shop.user, way_back, replaced)
+        if undo_command and replaced:
+            result = await self._run(shop.user, undo_command, replaced)
             if result.output.code and not result.is_disturbed:
-                self._violate("way-back", f"'{way_back}' failed: {result.output.text}")
+                self._violate("way-back", f"'{undo_command}' failed: {result.output.text}")
 
     async def _note_past(self, shop: Shop) -> _Past | None:
         start = self._ledger.now
@@ -102,5 +102,5 @@ class CloningOwner(Owner):
         ):
             self._violate("clone", f"'{command}' has left {min(left)} behind")
         self.counts["clones"] += bool(replacements)
-        found = _WAY_BACK.search(output.text)
+        found = _UNDO_COMMAND.search(output.text)
         return found[0] if found else "", {one.volume: frozenset([one.old]) for one in replacements}

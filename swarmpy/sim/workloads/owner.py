@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Any, Protocol
 
-from swarmpy.sim.checkers.rows import DAY, WEEK, Contents, Ledger, Replacement, WayBack
+from swarmpy.sim.checkers.rows import DAY, WEEK, Contents, Ledger, Replacement, UndoCommand
 from swarmpy.sim.fakes.environment import SimMachine, Simulation
 from swarmpy.sim.fakes.terminal import Output
 from swarmpy.sim.runtime.clock import EPOCH_NS
@@ -86,9 +86,9 @@ class _Releases:
     """What a user remembers of a stack's releases."""
 
     code: Code = field(default_factory=Code)
-    undo: WayBack | None = None
+    undo: UndoCommand | None = None
     """The rows that a plain `rollback --data` must restore, or None if the manual does not specify them."""
-    returned: WayBack | None = None
+    returned: UndoCommand | None = None
     """The rows that the undo of the last `rollback --data` or `service restore` must restore.
 
     None if, after a fault, it is unknown which command was the last to take effect.
@@ -121,7 +121,7 @@ class Owner:
         ]
         self._favourite = rng.choice(self.shops)
         self._releases = {shop.name: _Releases() for shop in self.shops}
-        self._ways_back: list[WayBack] = []
+        self._undo_commands: list[UndoCommand] = []
         self._service_undos: dict[str, int] = {}
         """The commands that undo a `service restore`.
 
@@ -136,7 +136,7 @@ class Owner:
             self._deploy_again: 2,
             self._use_dashboard: 2,
             self._undo_releases: 2,
-            self._go_back: 5,
+            self._run_any_undo: 5,
             self._take_snapshot: 2,
             self._import: 1,
             self._move: 2,
@@ -184,8 +184,8 @@ class Owner:
         workers = self._sim.with_role("worker")
         if len(workers) > 1 and self._rng.random() < 0.5:
             await self._lose(self._rng.choice(workers))
-        for way in self._rng.sample(self._ways_back, min(count, len(self._ways_back))):
-            await self._follow(way, may_disturb=False)
+        for undo in self._rng.sample(self._undo_commands, min(count, len(self._undo_commands))):
+            await self._follow(undo, may_disturb=False)
         await self._return_to_time(self._rng.choice(self.shops))
         for shop in self.shops:
             await self._check_snapshots(shop)
@@ -226,13 +226,13 @@ class Owner:
     def _violate(self, rule: str, text: str) -> None:
         self._sim.report_violation(rule, text)
 
-    def _remember(self, shop: Shop, command: str, contents: Contents, source: str) -> WayBack:
+    def _remember(self, shop: Shop, command: str, contents: Contents, source: str) -> UndoCommand:
         user = OWNER if " /" in command else shop.user  # only an admin may restore a folder on its own
-        way = WayBack(command, user, shop.name, contents, self._ledger.now, source=source)
-        self._ways_back.append(way)
-        return way
+        undo = UndoCommand(command, user, shop.name, contents, self._ledger.now, source=source)
+        self._undo_commands.append(undo)
+        return undo
 
-    async def _note_ways_back(self, shop: Shop, result: Result) -> None:
+    async def _note_undo_commands(self, shop: Shop, result: Result) -> None:
         """Find and remember the command that restores each content which a command has replaced."""
         lost = {one.volume: frozenset([one.old]) for one in reversed(result.replacements) if one.old}
         text = result.output.text
@@ -291,7 +291,7 @@ class Owner:
         if not self._applications.is_serving(shop.name):
             await self._release_once(shop, {}, may_disturb=False)
         elif self._releases[shop.name].is_failing and self._rng.random() < 0.6:
-            await self._rng.choice((self._undo_releases, self._go_back))(shop)
+            await self._rng.choice((self._undo_releases, self._run_any_undo))(shop)
 
     async def _release_once(self, shop: Shop, images: dict[str, str], *, may_disturb: bool = True) -> None:
         ledger, releases = self._ledger, self._releases[shop.name]
@@ -313,18 +313,18 @@ class Owner:
         if first < math.inf and (found := _ROLLBACK.search("\n".join(own))):
             self._remember(shop, found[0], before, "the deployment")
         if releases.is_failing:
-            self._note_way_to_before_failures(shop, others)
+            self._note_undo_of_failures(shop, others)
         if first == math.inf or code.is_good == has_failed:  # a fault has left the outcome unknown
             releases.undo = None
         elif code.is_good or not releases.is_failing:
             plain = f"swarmpy stack rollback --data {shop.name}"
-            releases.undo = WayBack(plain, shop.user, shop.name, before, start, DAY, "the manual")
+            releases.undo = UndoCommand(plain, shop.user, shop.name, before, start, DAY, "the manual")
         releases.is_failing = has_failed
         if has_failed:
             status = await self._cluster.run_cli(shop.user, f"swarmpy status {shop.name}")
             told = [one.body for one in self._sim.messenger.received[RECEIVER][notified:]]
             advice = self._take_undo_of_return(shop, status.text)
-            self._note_way_to_before_failures(shop, [*others, advice, *told])
+            self._note_undo_of_failures(shop, [*others, advice, *told])
             offer = _CHECKPOINT.search(result.output.text + status.text)
             if offer and self._rng.random() < 0.7:
                 await self._restore_service(shop, offer[1], _ledger_time(f"{offer[2]}Z"))
@@ -358,7 +358,7 @@ class Owner:
         result = await self._bring_back(shop, shop.user, command, promised)
         if result.output.code and not result.is_disturbed:
             self._violate("way-back", f"'{command}' failed: {result.output.text}")
-        await self._note_ways_back(shop, result)
+        await self._note_undo_commands(shop, result)
         if result.replacements:
             self.counts["checkpoints"] += 1
             self._on_replaced(shop, is_rollback=False)
@@ -367,10 +367,10 @@ class Owner:
         """Remember the undo command that `status` prints for the last restore, and return the other text."""
         returned = self._releases[shop.name].returned
         if returned and (found := _UNDO_OF_RETURN.search(status)):
-            self._ways_back.append(replace(returned, command=found[1]))
+            self._undo_commands.append(replace(returned, command=found[1]))
         return _UNDO_OF_RETURN.sub("", status)
 
-    def _note_way_to_before_failures(self, shop: Shop, texts: list[str]) -> None:
+    def _note_undo_of_failures(self, shop: Shop, texts: list[str]) -> None:
         """Remember each rollback command in `texts`.
 
         It must restore the data from before the first of the failed releases.
@@ -380,7 +380,9 @@ class Owner:
             return
         for command in sorted(set(_ROLLBACK.findall("\n".join(texts)))):
             if shop.name in command.split():
-                self._ways_back.append(replace(undo, command=command, life=WEEK, source="a failed release"))
+                self._undo_commands.append(
+                    replace(undo, command=command, life=WEEK, source="a failed release")
+                )
 
     async def _deploy_again(self, shop: Shop) -> None:
         """Deploy the same images, perhaps with another setting. The data must then have their schema."""
@@ -407,12 +409,12 @@ class Owner:
     # ------------------------------------------------------------ undo commands
 
     async def _undo_releases(self, shop: Shop) -> None:
-        if way := self._releases[shop.name].undo:
-            await self._follow(way)
+        if undo := self._releases[shop.name].undo:
+            await self._follow(undo)
 
-    async def _go_back(self, shop: Shop) -> None:
-        if ways := [way for way in self._ways_back if way.stack == shop.name]:
-            await self._follow(ways[-1] if self._rng.random() < 0.5 else self._rng.choice(ways))
+    async def _run_any_undo(self, shop: Shop) -> None:
+        if undos := [undo for undo in self._undo_commands if undo.stack == shop.name]:
+            await self._follow(undos[-1] if self._rng.random() < 0.5 else self._rng.choice(undos))
 
     async def _return_to_time(self, shop: Shop) -> None:
         """Take a snapshot, release a commit, roll back to a time between them, and undo the rollback."""
@@ -425,12 +427,12 @@ class Owner:
         await asyncio.sleep(CLOCK_ERROR)
         contents = {volume: self._ledger.between(volume, start) for volume in shop.volumes}
         await self._release_once(shop, self._rng.choice(_COMMITS))
-        known = len(self._ways_back)
+        known = len(self._undo_commands)
         command = f"swarmpy stack rollback --data --at {at:%FT%TZ} {shop.name}"
-        await self._follow(WayBack(command, shop.user, shop.name, contents, start, DAY, "the manual"))
+        await self._follow(UndoCommand(command, shop.user, shop.name, contents, start, DAY, "the manual"))
         self.counts["times"] += 1
-        for way in self._ways_back[known:]:
-            await self._follow(way)
+        for undo in self._undo_commands[known:]:
+            await self._follow(undo)
 
     async def _use_dashboard(self, shop: Shop) -> None:
         """Run a restore command from the stack's page in the dashboard.
@@ -445,37 +447,37 @@ class Owner:
         named = [one for one in shop.volumes if self._applications.source_of(one) in command.split()]
         contents = {one: self._ledger.between(one, *_period_of(snapshot)) for one in named or shop.volumes}
         await self._follow(
-            WayBack(command, shop.user, shop.name, contents, self._ledger.now, DAY, "the dashboard")
+            UndoCommand(command, shop.user, shop.name, contents, self._ledger.now, DAY, "the dashboard")
         )
 
-    async def _follow(self, way: WayBack, *, may_disturb: bool = True) -> None:
+    async def _follow(self, undo: UndoCommand, *, may_disturb: bool = True) -> None:
         """Run an undo command.
 
         It must restore the promised rows, or fail with a valid reason and change nothing.
         """
-        shop = next(shop for shop in self.shops if shop.name == way.stack)
-        self._sim.trace.emit("model", f"following {way}")
-        result = await self._bring_back(shop, way.user, way.command, way.contents, may_disturb=may_disturb)
-        if names := self._names_to_add(way, result):
-            await self._follow(replace(way, command=f"{way.command} {names}"), may_disturb=may_disturb)
+        shop = next(shop for shop in self.shops if shop.name == undo.stack)
+        self._sim.trace.emit("model", f"following {undo}")
+        result = await self._bring_back(shop, undo.user, undo.command, undo.contents, may_disturb=may_disturb)
+        if names := self._names_to_add(undo, result):
+            await self._follow(replace(undo, command=f"{undo.command} {names}"), may_disturb=may_disturb)
             return
-        if result.output.code and not result.is_disturbed and not await self._may_be_gone(way):
-            self._violate("way-back", f"{way} failed: {result.output.text}")
+        if result.output.code and not result.is_disturbed and not await self._may_be_gone(undo):
+            self._violate("way-back", f"{undo} failed: {result.output.text}")
         if result.replacements:
             self.counts["ways back"] += 1
-            self._on_replaced(shop, is_rollback="rollback" in way.command)
-        await self._note_ways_back(shop, result)
+            self._on_replaced(shop, is_rollback="rollback" in undo.command)
+        await self._note_undo_commands(shop, result)
 
-    def _names_to_add(self, way: WayBack, result: Result) -> str:
+    def _names_to_add(self, undo: UndoCommand, result: Result) -> str:
         """Return the volume names that the undo of a `service restore` asks the user to add, or "".
 
         The command may ask for them only if a job has run since the restore.
         """
         found = _NAMES_TO_ADD.search(result.output.text)
-        if found is None or way.command not in self._service_undos:
+        if found is None or undo.command not in self._service_undos:
             return ""
-        for _, stack, image in self._applications.starts[self._service_undos[way.command] :]:
-            if stack == way.stack and image.startswith((GOOD_JOB, BAD_JOB)):
+        for _, stack, image in self._applications.starts[self._service_undos[undo.command] :]:
+            if stack == undo.stack and image.startswith((GOOD_JOB, BAD_JOB)):
                 return found[1].replace(",", "")
         return ""
 
@@ -501,37 +503,39 @@ class Owner:
         if result.replacements or result.output.code == 0:
             contents = {volume: self._ledger.between(volume, start) for volume in promised}
             contents |= {one.volume: frozenset([one.old]) for one in reversed(result.replacements)}
-            releases.returned = WayBack("", shop.user, shop.name, contents, start, source="status")
+            releases.returned = UndoCommand("", shop.user, shop.name, contents, start, source="status")
         elif result.is_disturbed and "the data is as it was" not in result.output.text:
             releases.returned = None
         return result
 
-    async def _may_be_gone(self, way: WayBack) -> bool:
+    async def _may_be_gone(self, undo: UndoCommand) -> bool:
         """Return whether an undo command is allowed to fail.
 
         It is if the command has expired, a slot has abandoned one of its volumes, the user was notified of
         the loss, or its release is too old.
         """
-        if self._ledger.now - way.printed_at > way.life - HOUR:
+        if self._ledger.now - undo.printed_at > undo.life - HOUR:
             return True
-        if not self._ledger.abandoned.isdisjoint(way.contents):  # then not all of its volumes can be restored
+        if not self._ledger.abandoned.isdisjoint(
+            undo.contents
+        ):  # then not all of its volumes can be restored
             return True
         for message in self._sim.messenger.received[RECEIVER]:
-            if _GONE.search(message.body) and any(volume in message.body for volume in way.contents):
+            if _GONE.search(message.body) and any(volume in message.body for volume in undo.contents):
                 return True
-        if not _ROLLBACK.match(way.command):
+        if not _ROLLBACK.match(undo.command):
             return False
-        command = f"swarmpy stack history --format {{{{.Number}}}} {way.stack}"
-        latest = int((await self._cluster.run_cli(way.user, command)).text.split()[-1])
-        if target := re.search(r"--to (\d+)", way.command):
+        command = f"swarmpy stack history --format {{{{.Number}}}} {undo.stack}"
+        latest = int((await self._cluster.run_cli(undo.user, command)).text.split()[-1])
+        if target := re.search(r"--to (\d+)", undo.command):
             return int(target[1]) <= latest - KEPT_RELEASES
-        return self._later_snapshots(way) >= KEPT_RELEASES
+        return self._later_snapshots(undo) >= KEPT_RELEASES
 
-    def _later_snapshots(self, way: WayBack) -> int:
+    def _later_snapshots(self, undo: UndoCommand) -> int:
         """Count the stack's pre-release snapshots that are newer than the one in the command."""
-        own = {"manifest", "reason=release", f"stack={way.stack}"}
+        own = {"manifest", "reason=release", f"stack={undo.stack}"}
         found = [one for one in self._sim.restic.on_nodes.values() if own <= set(one.tags)]
-        named = (one.time for one in found if one.values("snapshot")[0][:12] in way.command.split())
+        named = (one.time for one in found if one.values("snapshot")[0][:12] in undo.command.split())
         time = min(named, default=math.inf)
         return sum(one.time > time for one in found)
 
@@ -576,10 +580,10 @@ class Owner:
         command = (
             f"swarmpy snapshot restore --overwrite --at {found[1]} {self._applications.source_of(volume)}"
         )
-        way = self._remember(shop, command, {volume: self._ledger.between(volume, start)}, "snapshot create")
-        way.life = 0.0
+        undo = self._remember(shop, command, {volume: self._ledger.between(volume, start)}, "snapshot create")
+        undo.life = 0.0
         if self._rng.random() < 0.5:
-            await self._follow(replace(way, life=0.0 if result.output.code else DAY))
+            await self._follow(replace(undo, life=0.0 if result.output.code else DAY))
 
     def _choose_volume(self, shop: Shop, excluded: Collection[str] = ()) -> str:
         return self._rng.choice(
@@ -602,7 +606,7 @@ class Owner:
         if result.replacements:
             self.counts["imports"] += 1
             self._on_replaced(shop, is_rollback=False)
-        await self._note_ways_back(shop, result)
+        await self._note_undo_commands(shop, result)
 
     async def _move(self, shop: Shop) -> None:
         """Move a volume whose tasks are not tied to their node by a bind-mounted folder."""
@@ -643,8 +647,8 @@ class Owner:
             return
         await run(shop.user, f"swarmpy stack rm {shop.name}")
         await self._cluster.settle()
-        self._ways_back = [
-            way for way in self._ways_back if way.stack != shop.name or "rollback" not in way.command
+        self._undo_commands = [
+            undo for undo in self._undo_commands if undo.stack != shop.name or "rollback" not in undo.command
         ]
         self._releases[shop.name] = _Releases(self._commit(shop))
         start = self._ledger.now
@@ -654,34 +658,34 @@ class Owner:
             self._violate("way-back", f"volume rm printed no way back: {removal.text}")
             return
         self.counts["removals"] += 1
-        way = self._remember(shop, found[0], {volume: old}, "volume rm")
+        undo = self._remember(shop, found[0], {volume: old}, "volume rm")
         if shop.user != DEPLOYER:
-            await self._try_as_deployer(way, volume)
+            await self._try_as_deployer(undo, volume)
         if shop.name == LOOKALIKE:  # that name is refused from now on
             self.shops.remove(shop)
-            self._ways_back = [one for one in self._ways_back if one.stack != shop.name]
+            self._undo_commands = [one for one in self._undo_commands if one.stack != shop.name]
             return
         is_restored = self._rng.random() < 0.5
-        if is_restored and (output := await run(shop.user, way.command)).code:
-            self._violate("way-back", f"{way} failed: {output.text}")
+        if is_restored and (output := await run(shop.user, undo.command)).code:
+            self._violate("way-back", f"{undo} failed: {output.text}")
         deployment = await self._deploy(shop)
         await self._cluster.settle()
         self._releases[shop.name].deployed_at = self._ledger.now
-        self._check(way.command, {volume: old if is_restored else frozenset([b""])}, start, succeeded=True)
+        self._check(undo.command, {volume: old if is_restored else frozenset([b""])}, start, succeeded=True)
         if not is_restored:
             lost = Replacement(volume, min(old), b"", start, start)
-            await self._note_ways_back(shop, Result(deployment, is_disturbed=False, replacements=[lost]))
+            await self._note_undo_commands(shop, Result(deployment, is_disturbed=False, replacements=[lost]))
             start = self._ledger.now
             if (await run(OWNER, "swarmpy snapshot create")).code:
                 return
             command = f"swarmpy snapshot restore --overwrite {volume}"
-            latest = replace(way, command=command, contents={volume: self._ledger.between(volume, start)})
+            latest = replace(undo, command=command, contents={volume: self._ledger.between(volume, start)})
             await self._follow(latest, may_disturb=False)  # a node that is down gets its latest data unasked
 
-    async def _try_as_deployer(self, way: WayBack, volume: str) -> None:
+    async def _try_as_deployer(self, undo: UndoCommand, volume: str) -> None:
         """Have the deployer ask for a removed volume of the other stack."""
         for command in (
-            way.command,
+            undo.command,
             f"swarmpy snapshot restore {volume}",
             f"swarmpy snapshot restore --as acme_copy {volume}",
         ):

@@ -78,7 +78,7 @@ class Followed(Releases):
         """Release the last build as the leader does, and return its log."""
         build = status.last_build(self.state, "s")
         stack = Stack("s", services=services, prune=True)
-        stack = manual.respected(self.state, stack, build)
+        stack = manual.with_settings(self.state, stack, build)
         planned = manual.annotated(self.state, "s", self.steps(stack))
         encoded = steps.encode(steps.from_plan(planned))
         release = Release(

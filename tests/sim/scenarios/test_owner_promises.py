@@ -28,11 +28,11 @@ class FailureAfterReturn(OwnerScenario):
         await owner.begin()
         await owner._release_once(shop, {})
         await owner._undo_releases(shop)
-        known = len(owner._ways_back)
+        known = len(owner._undo_commands)
         await owner._release_once(shop, {"job": BAD_JOB})
-        for way in owner._ways_back[known:]:
-            await owner._follow(way)
-            self.followed.append(way)
+        for undo in owner._undo_commands[known:]:
+            await owner._follow(undo)
+            self.followed.append(undo)
 
 
 class ReleaseAfterRestore(OwnerScenario):
@@ -51,12 +51,12 @@ class ReleaseAfterRestore(OwnerScenario):
         await owner.begin()
         await owner._release_once(shop, {})
         await owner._restore_with_folder(shop)
-        way = owner._ways_back[-1]
-        assert way.contents.keys() == set(shop.volumes_of("web"))
+        undo = owner._undo_commands[-1]
+        assert undo.contents.keys() == set(shop.volumes_of("web"))
         if self._has_release:
             await owner._release_once(shop, {})
-        await owner._follow(way)
-        self.followed.append(way)
+        await owner._follow(undo)
+        self.followed.append(undo)
 
 
 def run(patches=(), scenario=None):
@@ -69,7 +69,7 @@ def run(patches=(), scenario=None):
 def test_the_undo_of_the_return_and_that_of_the_failure_give_their_own_rows():
     violation, followed = run()
     assert violation is None
-    commands = {way.source: way.command for way in followed}
+    commands = {undo.source: undo.command for undo in followed}
     assert commands["status"] != commands["a failed release"]
 
 
@@ -89,10 +89,10 @@ def test_an_undo_of_the_return_that_gives_other_rows_is_found():
 
 def test_the_undo_of_a_service_restore_gives_its_rows_by_name_after_a_later_job():
     scenario = ReleaseAfterRestore(has_release=True)
-    violation, [way] = run(scenario=scenario)
+    violation, [undo] = run(scenario=scenario)
     assert violation is None
-    assert scenario.owner._ways_back[-1].printed_at > way.printed_at
-    assert scenario.owner._ways_back[-1].contents.keys() == way.contents.keys()
+    assert scenario.owner._undo_commands[-1].printed_at > undo.printed_at
+    assert scenario.owner._undo_commands[-1].contents.keys() == undo.contents.keys()
 
 
 @pytest.mark.full

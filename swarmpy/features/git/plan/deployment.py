@@ -202,7 +202,7 @@ def checked_stack(
         return access.prepare(state, user, stack, obstacles, built)
     stack = replace(stack, replaced_sources=replacements.sources_to_inspect(state, stack))
     try:
-        stack = manual.respected(state, stack, build) if build else stack
+        stack = manual.with_settings(state, stack, build) if build else stack
     except stacks.StackError:
         obstacles.check()  # the loader's message for a missing service says more
         raise

@@ -42,7 +42,7 @@ def _gets_imported_volume(state: ClusterState, stack: Stack, name: str) -> bool:
     return any(state.volumes_named(source) for source in sources)
 
 
-def respected(state: ClusterState, stack: Stack, build: Build) -> Stack:
+def with_settings(state: ClusterState, stack: Stack, build: Build) -> Stack:
     """Return a commit's stack with the stored settings applied. Raises StackError.
 
     Jobs that would undo a rollback are marked as skipped.
@@ -100,7 +100,7 @@ def _reverted(state: ClusterState, stack: str, step: Step) -> Iterator[str]:
     what = ""
     if declared and actual:
         planned = {item.path for item in step.differences}
-        if paths := sorted(planned & _departures(state, base, declared, actual)):
+        if paths := sorted(planned & _diverging_fields(state, base, declared, actual)):
             keys = dict.fromkeys(compose_terms.key_of("service", path) for path in paths)
             what = f"the manual change of {', '.join(keys)}"
     elif declared and step.action == "create":
@@ -131,7 +131,9 @@ def _present(state: ClusterState, name: str) -> ReleaseSpec | None:
     return specs.of_service(state, service) if service else None
 
 
-def _departures(state: ClusterState, base: Release, declared: ReleaseSpec, actual: ReleaseSpec) -> set[str]:
+def _diverging_fields(
+    state: ClusterState, base: Release, declared: ReleaseSpec, actual: ReleaseSpec
+) -> set[str]:
     """Return the fields in which a service differs from its file, apart from settings."""
     wanted = without_settings(specs.text_of(declared), stored.of_release(base))
     settings = stored.of(state, base.stack)
@@ -159,12 +161,12 @@ def with_warning(
             f"stack {stack} follows a repository, so the next commit reverts this change to service {name}: "
             "make it there too"
             for name in sorted(names)
-            if _departs(state, after, stack, name)
+            if _diverges_from_file(state, after, stack, name)
         )
     return changes, msgspec.structs.replace(result, warnings=tuple(warnings))
 
 
-def _departs(before: ClusterState, after: ClusterState, stack: str, name: str) -> bool:
+def _diverges_from_file(before: ClusterState, after: ClusterState, stack: str, name: str) -> bool:
     """Return whether a change makes a service differ from its Compose file, so that a commit reverts it."""
     base, _ = _since_commit(before, stack)
     if base is None:
@@ -174,7 +176,7 @@ def _departs(before: ClusterState, after: ClusterState, stack: str, name: str) -
     new = _present(after, name)
     if declared is None or new is None:
         return declared is not new
-    paths = _departures(after, base, declared, new)
+    paths = _diverging_fields(after, base, declared, new)
     if old is not None:
         views = [service_view(specs.text_of(item)) for item in (old, new)]
         paths &= changed_paths(*views)

@@ -144,7 +144,7 @@ class _Paths:
         if use.bind.problem or not (use.bind.is_ignored and gate_is_open(self._owner.state)):
             return False
         uses = (other for other in self._uses if other.path == use.path)
-        return use.path in self._existing or not any(map(self._is_read_by_several, uses))
+        return use.path in self._existing or not any(map(self._must_stay_read_only, uses))
 
     def _find_databases(self) -> dict[str, Database]:
         """Return, by path, where each database file is kept.
@@ -177,7 +177,7 @@ class _Paths:
         for use in uses:
             if use.is_outside or not database_files.is_database(use.bind, use.target):
                 return False
-            if self._link_obstacle(use) or self._is_read_by_several(use):
+            if self._link_obstacle(use) or self._must_stay_read_only(use):
                 return False
         return True
 
@@ -185,7 +185,7 @@ class _Paths:
         own = {other.mount.target for other in self._uses if other.service == use.service}
         return database_files.link_obstacle(use.spec.task_template.container, use.target, own)
 
-    def _is_read_by_several(self, use: _Use) -> bool:
+    def _must_stay_read_only(self, use: _Use) -> bool:
         """Return whether a committed path must stay read-only, because its tasks may not fit on one volume.
 
         That applies to a service with canaries. It also applies where the deployed service already gets the

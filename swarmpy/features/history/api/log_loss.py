@@ -55,7 +55,7 @@ class LogLossApi:
             return _reply([])
         query = Query(node=node.id, since=END_OF_TIME, survey_all=True)
         async with Search(control, state, None, query) as search:
-            return _reply([log_loss.of_absent(node, search.services)])
+            return _reply([log_loss.down_node_warning(node, search.services)])
 
     async def _stays_manager(self, node_id: str) -> bool:
         control = self._context.local.control
@@ -76,7 +76,7 @@ class LogLossApi:
         if problems and settings.enabled(state):
             return _reply([f"cannot tell which log history only {node.hostname} has: {problems[node.id]}"])
         if is_drain:
-            holdings = log_loss.at_stake_in_drain(state, node.id, holdings)
+            holdings = log_loss.at_risk_in_drain(state, node.id, holdings)
         return _describe(node.id, f"node {node.hostname}", holdings, is_manager=node.role is Role.MANAGER)
 
 

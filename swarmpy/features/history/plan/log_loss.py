@@ -16,7 +16,7 @@ Inventory = Mapping[int, Sequence[Holding]]
 """For each hour, what a node keeps of each node's lines."""
 
 
-def stays(node: Node | None) -> bool:
+def is_expected_to_stay(node: Node | None) -> bool:
     """Return whether the node is expected to stay in the cluster: it is reachable, and not drained.
 
     A node that is about to leave is usually drained first.
@@ -29,7 +29,7 @@ def keeps_copies(node: Node | None) -> bool:
 
     Searches ignore the copies on a worker.
     """
-    return node is not None and stays(node) and node.view.role == Role.MANAGER.api_name
+    return node is not None and is_expected_to_stay(node) and node.view.role == Role.MANAGER.api_name
 
 
 def by_node(holdings: Iterable[Holding]) -> list[Holding]:
@@ -68,13 +68,15 @@ def without_copied(inventory: Inventory, node_id: str, replies: Iterable[Copied]
     )
 
 
-def at_stake_in_drain(state: ClusterState, node_id: str, holdings: Iterable[Holding]) -> list[Holding]:
+def at_risk_in_drain(state: ClusterState, node_id: str, holdings: Iterable[Holding]) -> list[Holding]:
     """Return the holdings to warn about when the node is drained.
 
     Copies of another node's lines are left out if that node is expected to stay. Most drains are for
     maintenance, and that node still has the originals.
     """
-    return [one for one in holdings if one.node == node_id or not stays(state.nodes.get(one.node))]
+    return [
+        one for one in holdings if one.node == node_id or not is_expected_to_stay(state.nodes.get(one.node))
+    ]
 
 
 def warnings(node_id: str, subject: str, holdings: Sequence[Holding]) -> Iterator[str]:
@@ -104,7 +106,7 @@ def warnings(node_id: str, subject: str, holdings: Sequence[Holding]) -> Iterato
         yield f"to save them first, run {' and '.join(commands)} on a manager"
 
 
-def of_absent(node: Node, copied_services: Collection[str]) -> str:
+def down_node_warning(node: Node, copied_services: Collection[str]) -> str:
     """Return the warning for a node that is down, and so cannot be asked which logs only it has."""
     return (
         f"node {node.hostname} is down, so only the managers' copies of its log history remain (services: "

@@ -77,7 +77,7 @@ def choose(history: Sequence[Sample], tasks: Sequence[Candidate], danger: Danger
 
     suspects = [task for task in growing if not task.is_only_writer]
     explained = sum(grown[task.id] for task in suspects)
-    writers = [task for task in growing if task.is_only_writer and _is_running_away(history, task, grown)]
+    writers = [task for task in growing if task.is_only_writer and _is_suspect_writer(history, task, grown)]
     by_writers = sum(grown[task.id] for task in writers)
     if danger is Danger.EXHAUSTED:
         explained += by_writers
@@ -127,7 +127,7 @@ def _growing(tasks: Sequence[Candidate], grown: Mapping[str, int]) -> list[Candi
     return [task for task in tasks if grown[task.id] and by_service[task.service_id] >= MIN_GROWTH]
 
 
-def _is_running_away(history: Sequence[Sample], task: Candidate, grown: Mapping[str, int]) -> bool:
+def _is_suspect_writer(history: Sequence[Sample], task: Candidate, grown: Mapping[str, int]) -> bool:
     """Return whether a volume's only writer has grown enough to be blamed for the shortage.
 
     It must still be growing, and must have grown by more than `MIN_WRITER_GROWTH`. It must also have grown by
