@@ -50,8 +50,10 @@ class Forge:
     def engine(self, *args: str) -> str:
         return self.cluster.engine(*args, node="m1").stdout
 
-    def files(self, volume: str = VOLUME) -> set[str]:
-        return set(self.engine("run", "--rm", "-v", f"{volume}:/data", "busybox", "ls", "/data").split())
+    def files(self, volume: str = VOLUME, mode: str = "ro") -> set[str]:
+        return set(
+            self.engine("run", "--rm", "-v", f"{volume}:/data:{mode}", "busybox", "ls", "/data").split()
+        )
 
     def update_state(self) -> str:
         return self.run("service", "inspect", "--format", "{{.UpdateStatus.State}}", WEB).strip()
@@ -146,7 +148,7 @@ WAYS = {
     "exec": (lambda forge, name: forge.engine("exec", name, "true"), "a command was run"),
     "cp": (lambda forge, name: forge.engine("cp", str(forge.file), f"{name}:/data/"), "files or input"),
     "port-forward": (forward_a_port, "a port was forwarded"),
-    "another container": (lambda forge, _: forge.files(), "another container has mounted"),
+    "another container": (lambda forge, _: forge.files(mode="rw"), "another container has mounted"),
     "unknown": (restart_the_daemon, "has not watched"),
 }
 
