@@ -6,6 +6,7 @@ import random
 import re
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import access
 from swarmpy.features.stacks.plan.deploy import Bind, Stack, StackError
@@ -15,6 +16,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import StackGrants
 from swarmpy.model.status_text import MISSING_SOURCE
 from swarmpy.model.streams.bind_sources import Source
+from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state.changes import Put
 from tests.features.stacks.harness import StackHarness, node, service
 from tests.sim.selection import sample
@@ -340,6 +342,15 @@ def test_network_file_system_allows_failover_but_not_to_an_empty_mount_point():
     stage.set_node(first, state=NodeState.DOWN)
     stage.settle()
     assert {first, *stage.nodes_of("db")} == {"w1", "w2"}
+
+
+@pytest.mark.parametrize("home", ["m1", "w1", "w2"])
+def test_new_folder_is_created_on_the_node_of_an_imported_volume(home):
+    stage, volume = cluster(), {"Type": "volume", "Source": "data", "Target": "/data"}
+    node_id = next(one.id for one in stage.state.nodes if one.hostname == home)
+    stage.put(Put(replace(new_volume(stage.state, "data", node_id), unclaimed=True)))
+    stage.deploy(service("cron", mounts=[bind()]), service("web", mounts=[volume, bind()]), binds=IN_PROJECT)
+    assert (stage.nodes_of("cron"), stage.nodes_of("web")) == ([home], [home])
 
 
 def test_new_bind_mount_does_not_part_a_service_from_its_volume():

@@ -25,7 +25,7 @@ from swarmpy.plan import constraints
 from swarmpy.plan.api_socket import is_docker_socket
 from swarmpy.plan.scheduler import filters
 from swarmpy.plan.volumes import affinity, scratch
-from swarmpy.plan.volumes.mounts import is_local, node_name, requested_volume, task_volumes
+from swarmpy.plan.volumes.mounts import has_data, is_local, node_name, requested_volume, task_volumes
 from swarmpy.state.cluster_state import ClusterState
 
 _NO_DATA = f"if it holds no data, mount it read-only or set the label {AFFINITY_LABEL}={NONE}"
@@ -110,6 +110,10 @@ class ServiceBinds:
         """The IDs of the nodes that the file allows."""
         self.favoured: set[str] = set()
         """Those that suit the services with which it shares namespaces."""
+        names = (one.source for one in spec.task_template.container.mounts if one.type in ("", "volume"))
+        copies = (copy for name in names for copy in state.volumes_named(name))
+        self._with_volumes = {copy.node_id for copy in copies if is_local(copy) and has_data(copy)}
+        """The IDs of the nodes that have the data of its named volumes."""
         self.mounts += filter(self._having, bound_volumes(spec.task_template.container))
         tasks = state.tasks_of(old.id) if old else ()
         started = (task for task in tasks if task.status.container_id)
@@ -129,10 +133,10 @@ class ServiceBinds:
         shares = self._affinity in (AUTO, SHARED) and not affinity.spreads_on_purpose(spec)
         return shares and spec.labels.get(compose.LABEL) != "false" and len(set(nodes.values())) <= 1
 
-    def precedence(self) -> tuple[bool, bool, int, str]:
+    def precedence(self) -> tuple[bool, bool, bool, int, str]:
         """Return a sort key by which the service with the least choice decides where a shared path is."""
         writes = any(map(self._holds_data, self.mounts))
-        return not writes, self.old is None, len(self.nodes), self.spec.name
+        return not writes, self.old is None, not self._with_volumes, len(self.nodes), self.spec.name
 
     def source(self, node_id: str, mount: Mount) -> Source | None:
         """Return what the node has at the mount's source, or None if it could not be checked."""
@@ -355,8 +359,8 @@ class ServiceBinds:
         self._awaited |= {path for path, keys in usable.items() if not allowed <= keys}
         return allowed
 
-    def _preference(self, node_id: str) -> tuple[bool, bool, bool, bool, bool, bool, str]:
-        """Return a sort key: a node that can run the service, runs it now, or serves the client is first."""
+    def _preference(self, node_id: str) -> tuple[bool, bool, bool, bool, bool, bool, bool, str]:
+        """Return a sort key: first a node that can run the service, runs it now, or has its volumes."""
         node = self._state.nodes[node_id]
         fits = filters.supports_platform(self.spec.task_template.placement.platforms, node.description)
         current = bool(self._tasks) and self._tasks[-1].node_id == node_id
@@ -364,6 +368,7 @@ class ServiceBinds:
             not fits,
             node_id not in self.favoured,
             not current,
+            node_id not in self._with_volumes,
             not filters.is_ready(node),
             not self._optional.is_native(node.description.architecture),
             node_id != self._survey.local_node,
