@@ -228,6 +228,22 @@ def test_an_image_volume_that_no_task_keeps_is_lacking_once_it_has_data(cluster)
     assert not selection.select(cluster.state, cluster.settings, {}).errors
 
 
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_an_image_volume_is_lacking_until_its_slot_keeps_it(cluster, replicas):
+    cluster.deploy(cache(replicas=replicas))
+    task = cluster.slots()[0]
+    status = replace(task.status, state=TaskState.STARTING, image_volumes=("/data",))
+    cluster.put(Put(replace(task, status=replace(status, reusable_volumes=(("/data", NAME),)))))
+    run = cluster.snapshot(LocalVolume(name=NAME))
+    assert (run.state, [one.name for one in run.volumes if one.error]) == ("partial", ["db:/data"])
+    assert ["no slot keeps it yet" in risk.fix for risk in cluster.reports()[1]] == [True]
+    cluster.put(Put(task))
+    report(cluster)
+    assert cluster.reports() == ([], [])
+    run = cluster.snapshot(LocalVolume(name=NAME))
+    assert (run.state, run.stored) == ("complete", 1)
+
+
 def test_the_snapshot_before_a_release_lacks_what_it_does_not_try(cluster):
     cluster.deploy(stateful())
     keys = ("data", cluster.slots()[0].node_id), ("lost", "removed-node")

@@ -1,6 +1,6 @@
 """Which volumes snapshots leave out, as far as the cluster state tells."""
 
-from collections.abc import Collection, Iterator, Mapping, Set
+from collections.abc import Collection, Mapping, Set
 
 from msgspec.structs import replace
 
@@ -10,13 +10,15 @@ from swarmpy.model.objects import Service, Volume
 from swarmpy.model.storage import is_anonymous
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volumes import uses
-from swarmpy.plan.volumes.affinity import protects_data
 from swarmpy.plan.volumes.binds import pinned_sources
-from swarmpy.plan.volumes.kept import kept_by_service
+from swarmpy.plan.volumes.kept import kept_by_service, may_keep
 from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_local, new_volume, requested_volume, task_volumes
 from swarmpy.plan.volumes.saved import unstored_scratch
 from swarmpy.plan.volumes.uses import Key
 from swarmpy.state.cluster_state import ClusterState
+
+_UNNAMED = "it has no lasting name: mount a named volume, or run 'swarmpy set SERVICE scratch=PATH'"
+_NOT_KEPT = "no slot keeps it yet: take another snapshot once its task is healthy, and any canary has ended"
 
 
 def made_up_names(state: ClusterState, names: Set[str]) -> set[str]:
@@ -64,21 +66,23 @@ def _excluded_by_mounts(state: ClusterState) -> set[str]:
     return {mount.name for mount in mounts if is_excluded(mount.labels)} | found
 
 
-def unnamed_data(state: ClusterState, mounted: Mapping[Key, list[uses.Use]]) -> Iterator[Key]:
-    """Yield the mounts in which a task has data, and that have no lasting name."""
+def unnamed_data(state: ClusterState, mounted: Mapping[Key, list[uses.Use]]) -> dict[Key, str]:
+    """Return the mounts in which a task has data, and that have no lasting name, each with its error."""
+    found = {}
     for key, own in mounted.items():
-        if any(_is_unnamed_data(state, use) for use in own):
-            yield key
+        for task, mount in (use for use in own if _is_unnamed_data(state, use)):
+            is_pending = mount.kind == "image" and may_keep(state, state.services[task.service_id])
+            found[key] = _NOT_KEPT if is_pending else _UNNAMED
+    return found
 
 
 def _is_unnamed_data(state: ClusterState, use: uses.Use) -> bool:
-    """A folder outlasts its task. A volume that is new for each task counts only while the task serves."""
+    """A folder outlasts its task. A volume that no later task gets counts only while its container runs."""
     task, mount = use
-    service = state.services[task.service_id]
-    if mount.source or not mount.holds_data or _is_preview(state, service):
+    if mount.source or not mount.holds_data or _is_preview(state, state.services[task.service_id]):
         return False
-    is_serving = task.desired is task.status.state is TaskState.RUNNING and not task.job
-    return mount.kind == "bind" or (is_serving and not protects_data(state, service))
+    is_alive = task.status.state in (TaskState.STARTING, TaskState.RUNNING)
+    return mount.kind == "bind" or (is_alive and not task.job)
 
 
 def recorded_data(state: ClusterState) -> list[Volume]:

@@ -32,7 +32,6 @@ LACKS: dict[LeftOut, str] = {
     "size": "it is over 10 GB: name it in 'swarmpy snapshot configure' with --include, or with --exclude",
     "device": "snapshots read no device: back it up yourself, and name it in 'swarmpy snapshot configure "
     "--exclude'",
-    "unnamed": "it has no lasting name: mount a named volume, or run 'swarmpy set SERVICE scratch=PATH'",
 }
 """The errors for a service's data that no snapshot reads. Its owner has yet to decide on it."""
 NOT_A_VOLUME = "lost+found"
@@ -187,8 +186,8 @@ def _leave_out(
         elif mount.kind == "remote" and mount.source:
             reasons[key] = "remote"
     if gate_is_open(state):
-        unnamed = list(unnamed_data(state, mounted))
-        selection.errors |= dict.fromkeys(unnamed, LACKS["unnamed"])
+        unnamed = unnamed_data(state, mounted)
+        selection.errors |= unnamed
         selection.left_out |= dict.fromkeys(unnamed, "unnamed")
     found = (*selection.volumes, *selection.errors, *selection.left_out, *written)
     names = excluded_names(state, {name for name, _ in found}, settings.exclude, is_replaced=is_replaced)

@@ -5,12 +5,13 @@ from typing import Literal
 
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.plan.exclusion import excluded_names, recorded_data
+from swarmpy.features.snapshots.plan.exclusion import excluded_names, recorded_data, unnamed_data
 from swarmpy.features.snapshots.plan.schedule import data_times, overdue_at, rests, settings_of
 from swarmpy.model.objects import Snapshot, VolumeSnapshot
 from swarmpy.model.streams.snapshots import EXCLUDED
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import DAY
+from swarmpy.plan.volumes import uses
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.saved import Key, history, last_good, latest_stored, volume_entries
 from swarmpy.state.cluster_state import ClusterState
@@ -49,6 +50,15 @@ def latest_retention(state: ClusterState) -> Snapshot | None:
     )
 
 
+def _current_entries(state: ClusterState) -> dict[Key, VolumeSnapshot]:
+    """Return `volume_entries`, without the data that has got a lasting name since, or has gone."""
+    entries = volume_entries(state)
+    if unnamed := {key for key, entry in entries.items() if entry.left_out == "unnamed"}:
+        for key in unnamed.difference(unnamed_data(state, uses.of_services(state, state.services))):
+            del entries[key]
+    return entries
+
+
 def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
     """Return the protection at the wall-clock time `now` of the volumes that snapshots or the cluster know.
 
@@ -56,7 +66,7 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
     """
     if (settings := settings_of(state)) is None:
         return {}
-    entries = volume_entries(state)
+    entries = _current_entries(state)
     last = latest(state)
     stored = latest_stored(state)
     since = {key: entry.taken_at or (stored.started_at if stored else 0) for key, entry in entries.items()}
