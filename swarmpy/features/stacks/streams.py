@@ -142,11 +142,9 @@ async def with_layer_databases(
         return ""
 
     await ask_nodes(state, (item.task for item in replaced), search)
-    check(state, replaced, found)
-    unsearched = {item.service.id for item in replaced if item.task.id not in found}
-    warning = "a task could not be searched for SQLite databases outside its mounts, which it would lose"
+    warnings = check(state, replaced, found)
     return [
-        replace(step, warnings=(*step.warnings, warning)) if step.id in unsearched else step
+        replace(step, warnings=(*step.warnings, warnings[step.id])) if step.id in warnings else step
         for step in planned
     ]
 

@@ -4,6 +4,7 @@ import re
 import shlex
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.layer_databases import check, replaced_tasks
@@ -12,8 +13,10 @@ from swarmpy.model.commands import SetChoices
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import ROUTES_LABEL, checkpoints
 from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.plan.levels import PREVIOUS_LEVEL
 from swarmpy.plan.volumes import kept_folders
 from swarmpy.plan.volumes.kept import image_mounts
+from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import spec
 from tests.plan.volumes.harness import START_FIRST, SharingHarness, drain, mount, web
@@ -117,3 +120,13 @@ def test_database_in_the_root_folder_can_only_be_fetched():
     assert ("keep=" in message, "swarmpy cp" in message, "scratch=/app.db" in message) == (False, True, True)
     with pytest.raises(ValueError, match="a folder below /"):
         choices.parse("keep=/")
+
+
+def test_until_the_upgrade_is_complete_no_choice_can_be_made_so_the_release_only_warns():
+    cluster = deployed()
+    cluster.put(Put(replace(cluster.state.cluster, feature_level=PREVIOUS_LEVEL)))
+    stack = stacks.Stack("shop", services=((app(2), ""),))
+    steps = stacks.plan(cluster.now, cluster.state, stack, "seed", admit=ADMIT_STEP)
+    replaced = list(replaced_tasks(cluster.state, steps))
+    [warning] = check(cluster.state, replaced, {item.task.id: [PATH] for item in replaced}).values()
+    assert (PATH in warning, "swarmpy set" in warning) == (True, False)

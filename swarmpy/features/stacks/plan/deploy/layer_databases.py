@@ -12,6 +12,7 @@ from swarmpy.model.choices import KEEP, SCRATCH
 from swarmpy.model.commands import UpdateService
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Service, Task
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.choices import values
 from swarmpy.plan.lookup.predecessors import predecessors
 from swarmpy.plan.nodes.status import is_usable
@@ -24,6 +25,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 MAX_FOLDERS = 4
 """Folders that one error names."""
+_UNSEARCHED = "a task could not be searched for SQLite databases outside its mounts, which it would lose"
 
 
 class Replaced(NamedTuple):
@@ -55,21 +57,34 @@ def replaced_tasks(state: ClusterState, steps: Sequence[Step]) -> Iterator[Repla
                 yield Replaced(service, task, successor)
 
 
-def check(state: ClusterState, replaced: Iterable[Replaced], found: Mapping[str, Sequence[str]]) -> None:
-    """Raise FailedPrecondition if a database in `found`, by task ID, is neither kept nor called scratch."""
+def check(
+    state: ClusterState, replaced: Iterable[Replaced], found: Mapping[str, Sequence[str]]
+) -> dict[str, str]:
+    """Raise FailedPrecondition if a database in `found`, by task ID, is neither kept nor called scratch.
+
+    Return warnings by service ID: for a task that was not searched, or while the choices cannot be made.
+    """
     errors: dict[tuple[str, str], str] = {}
+    warnings = {}
     again = "deploy again"
     for item in replaced:
         name = item.service.name
         copied = kept.image_mounts(item.successor.template) if item.successor else {}
         settled = {*values(state, SCRATCH, name), *(copied.keys() & values(state, KEEP, name))}
-        for path in found.get(item.task.id, ()):
-            if not storage.overlaps(path, settled):
+        if item.task.id not in found:
+            warnings.setdefault(item.service.id, _UNSEARCHED)
+        for path in (one for one in found.get(item.task.id, ()) if not storage.overlaps(one, settled)):
+            if gate_is_open(state):
                 errors.setdefault((name, posixpath.dirname(path)), _describe(state, item, path))
+            else:
+                warnings[item.service.id] = (
+                    f"each release loses the SQLite database {path}: it is in no mount"
+                )
         if stack_of(item.service) in state.follows:
             again = f"run 'swarmpy stack follow {stack_of(item.service)}'"
     if errors:
         raise FailedPrecondition(". ".join([*list(errors.values())[:MAX_FOLDERS], f"Then {again}"]))
+    return warnings
 
 
 def _describe(state: ClusterState, item: Replaced, path: str) -> str:
