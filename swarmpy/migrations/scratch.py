@@ -19,10 +19,6 @@ from swarmpy.plan.volumes import kept, scratch
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
-_CACHES = ("Redis", "Valkey")
-_PERSISTENCE = re.compile(
-    r"""(appendonly|_AOF_ENABLED)[\s="']+yes|--save[\s="']+[1-9]|\.conf\b""", re.IGNORECASE
-)
 _LOG_NAME = re.compile(r"[/_.]logs?$")
 
 
@@ -48,8 +44,7 @@ def _cache_volumes(state: ClusterState, service: Service) -> set[str]:
     The result is empty if the service is configured to persist its data. Paths that it mounts are left out.
     """
     container = service.view.task_template.container
-    words = " ".join(container.settings)
-    if databases.of_image(repository_of(container.image)) not in _CACHES or _PERSISTENCE.search(words):
+    if not databases.is_plain_cache(repository_of(container.image), container.settings):
         return set()
     paths = {one.kept_for.path for one in kept.kept_by_service(state).get(service.name, ()) if one.kept_for}
     if not kept.runs_one_task(service):  # the image's volumes of such a service are not on record

@@ -1,6 +1,7 @@
 """What is known about the common database images: their ports, and the settings that they read only once."""
 
 import re
+from collections.abc import Iterable
 from typing import NamedTuple
 
 _BY_PORT = {
@@ -56,7 +57,7 @@ INITIAL_VARIABLES = frozenset(
 INITIAL_SCRIPTS = "/docker-entrypoint-initdb.d"
 DATA_DIRECTORIES = ("/var/lib/postgresql", "/var/lib/mysql", "/data/db")
 _DEFAULT_DIRECTORIES = {
-    "PostgreSQL": "/var/lib/postgresql (before version 18, /var/lib/postgresql/data)",
+    "PostgreSQL": "/var/lib/postgresql/data",
     "MongoDB": "/data/db",
     "MySQL": "/var/lib/mysql",
     "MariaDB": "/var/lib/mysql",
@@ -67,11 +68,14 @@ _DEFAULT_DIRECTORIES = {
     "InfluxDB": "/var/lib/influxdb2",
     "Elasticsearch": "/usr/share/elasticsearch/data",
 }
-"""Where the official images keep their data, for messages."""
+"""Where the official images keep their data."""
 MARKER_FILES = frozenset({"PG_VERSION", "WiredTiger", "aria_log_control", "data.mdb", "ibdata1"})
 """Files by which a database's directory is recognized."""
 SQLITE_HEADER = b"SQLite format 3\0"
 SQLITE_SUFFIXES = (".db", ".db3", ".s3db", ".sl3", ".sqlite", ".sqlite3", ".sqlitedb")
+_PERSISTENCE = re.compile(
+    r"""(appendonly|_AOF_ENABLED)[\s="']+yes|--save[\s="']+[1-9]|\.conf\b""", re.IGNORECASE
+)
 
 
 def of_image(repository: str) -> str:
@@ -82,6 +86,11 @@ def of_image(repository: str) -> str:
 def of_known_image(repository: str) -> str:
     """Like `of_image`, but with a phrase for the other stores."""
     return "a data store" if repository.rpartition("/")[2] in OTHER_STORES else of_image(repository)
+
+
+def is_plain_cache(repository: str, settings: Iterable[str]) -> bool:
+    """Return whether this is Redis or Valkey, and neither its command nor a variable asks for persistence."""
+    return of_image(repository) in ("Redis", "Valkey") and not _PERSISTENCE.search(" ".join(settings))
 
 
 class MajorChange(NamedTuple):

@@ -140,7 +140,7 @@ def of_stack(state: ClusterState, stack: str) -> list[Choices]:
 
 
 def after_update(state: ClusterState, new: Service) -> Admitted:
-    """End `scratch` where another mount takes the place of the one that it was chosen for."""
+    """End `scratch` where an update changes what it was chosen for."""
     key = f"service/{new.name}"
     stored = set(unpacked(state.choices.get(key)))
     paths = scratch.replaced_paths(state, new.name, new.view.task_template.container)
@@ -148,7 +148,7 @@ def after_update(state: ClusterState, new: Service) -> Admitted:
     if not (stored.intersection(ended) and gate_is_open(state)):
         return [], Result()
     warnings = (
-        f"the new mount at {one.value} is data: if it is scratch too, run "
+        f"with this change, {one.value} counts as data again: if it is still scratch, run "
         f"'{one.kind.command(one.name, one.value)}'"
         for one in ended
     )

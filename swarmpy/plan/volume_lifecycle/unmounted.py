@@ -2,8 +2,9 @@
 
 import posixpath
 from itertools import pairwise
+from pathlib import PurePosixPath
 
-from swarmpy.model import databases
+from swarmpy.model import databases, storage
 from swarmpy.model.choices import SCRATCH
 from swarmpy.model.images import repository_of
 from swarmpy.model.labels.volumes import NONE
@@ -22,12 +23,16 @@ def findings(state: ClusterState, service: Service) -> list[tuple[str, str]]:
         return []
     container = task.view.container
     name, directory = databases.default_directory(repository_of(container.image))
-    writable = (mount for mount in container.mounts if not mount.read_only)
+    writable = (
+        mount for mount in container.mounts if not (mount.read_only or storage.is_scratch_path(mount.target))
+    )
     has_folder = any(mount.type != "bind" or not posixpath.splitext(mount.target)[1] for mount in writable)
     if not directory or has_folder or task.status.image_volumes or _saves_nothing(task):
         return []
-    if values(state, SCRATCH, service.name):
+    if any(map(PurePosixPath(directory).is_relative_to, values(state, SCRATCH, service.name))):
         return []
+    if name == "PostgreSQL":
+        directory += " (from version 18, /var/lib/postgresql)"
     fix = f"mount a named volume at its data directory, usually {directory}, or a tmpfs if it is only a cache"
     return [(f"{name} has no mount for its data, which is lost whenever its task is replaced", fix)]
 

@@ -185,13 +185,21 @@ def losses(state: ClusterState, name: str, paths: Collection[str]) -> Iterator[s
 
 
 def replaced_paths(state: ClusterState, service: str, container: ContainerSpec) -> list[str]:
-    """Return the paths that are called scratch, and at which an update to `container` puts a new mount.
+    """Return the paths that are called scratch, and at which an update to `container` puts a new mount, or
+    all of them if it ends a plain cache, as by `--appendonly yes`.
 
     The choice was made for what was there before, so it ends.
     """
     chosen = values(state, SCRATCH, service)
     if not chosen or (old := state.service_named(service)) is None:
         return []
-    before = {(one.source, one.target) for one in old.requested.view.task_template.container.mounts}
+    earlier = old.requested.view.task_template.container
+    if _is_plain_cache(earlier) and not _is_plain_cache(container):
+        return list(chosen)
+    before = {(one.source, one.target) for one in earlier.mounts}
     added = (one for one in container.mounts if one.may_store_data and (one.source, one.target) not in before)
     return sorted({posixpath.normpath(one.target) for one in added}.intersection(chosen))
+
+
+def _is_plain_cache(container: ContainerSpec) -> bool:
+    return databases.is_plain_cache(repository_of(container.image), container.settings)

@@ -136,6 +136,22 @@ def test_the_choice_ends_when_a_new_mount_takes_the_path(has_image_volume):
     assert cluster.state.choices.rows
 
 
+@pytest.mark.parametrize("asked", [{"Args": ["--appendonly", "yes"]}, {"Env": ["REDIS_AOF_ENABLED=yes"]}])
+def test_the_choice_ends_when_an_update_asks_redis_to_keep_its_data(asked):
+    def update(**container):
+        return " ".join(
+            cluster.deploy(spec("db", template={"ContainerSpec": {"Image": "redis:7"} | container}))
+        )
+
+    cluster = started("image")
+    choose(cluster)
+    assert update(Args=["--maxmemory", "1gb"]) == ""
+    assert "'swarmpy set db scratch=/data'" in update(**asked)
+    assert [one.holds_data for one in data.classify(cluster.state, cluster.slots()[0])] == [True]
+    choose(cluster)
+    assert (update(**asked, User="7"), bool(cluster.state.choices.rows)) == ("", True)
+
+
 def test_the_choice_ends_when_a_rollback_brings_a_mount_back():
     cluster = started("named")
     cluster.deploy(spec("db", image="redis:7"))
