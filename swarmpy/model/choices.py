@@ -64,7 +64,7 @@ SCRATCH = ChoiceKind(
 PUBLIC_FILE = ChoiceKind(
     name="public-file",
     scope="service",
-    effect="its build may copy {}, and visitors may get that",
+    effect="its image and its folders may have {}, and visitors may get that",
     parse=private_files.parse_name,
     for_deployers=True,
 )

@@ -1,4 +1,4 @@
-"""The label with the names of the private files that a service's build has copied. Its routes hide them."""
+"""The label with the names of the private files in a service's image and folders. Its routes hide them."""
 
 import os
 import re

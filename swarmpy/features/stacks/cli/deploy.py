@@ -1,10 +1,10 @@
 """`swarmpy stack deploy` and `stack config`: load Compose files, pin images, and send the whole stack."""
 
 import sys
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from swarmpy import compose
@@ -109,9 +109,9 @@ def deploy(parsed: ParsedArgs) -> int:
         routes, path = _route_fields(parsed), takeover.path(parsed)
         others = partial(deployer.other_obstacles, client, project, name, stack, routes, path)
         variables.check(unset, others, plan=parsed.get_bool("plan"))
-        exposed = []
+        exposed = cache(partial(deployer.check, client, project, name, stack, routes, path))
         if parsed.get_bool("build") and (is_deployer or not parsed.get_bool("plan")):
-            exposed = deployer.check(client, project, name, stack, routes, path)
+            exposed()  # it raises for all that the stack lacks
         if branch := followed.by_stack(client).get(name, {}).get("branch"):
             log.add(
                 f"stack {name} follows {escape_control(branch)}, whose next commit replaces this deployment"
@@ -225,10 +225,10 @@ def _submit(
     parsed: ParsedArgs,
     log: WarningLog,
     record: dict[str, Any],
-    exposed: Collection[str] = (),
+    exposed: Callable[[], Collection[str]] = tuple,
 ) -> tuple[list[Step], int | None, list[str], list[str]]:
     """Build, pin and send the stack. Return the steps, the release's number, the known port conflicts, and
-    the tags that may have moved unseen. `exposed` has the new services that publish a port.
+    the tags that may have moved unseen. `exposed` returns the new services that publish a port.
     """
     name = parsed.args[0]
     resolve = parsed.get_str("resolve-image", "always")
@@ -238,7 +238,7 @@ def _submit(
     copies = list(private_files.find(project, name, stack.services))
     if due := [one for one in copies if (parsed.get_bool("build") if one.build else one.unnamed)]:
         choices = client.get("/swarmpy/v1/choices")["choices"]
-        for warning in private_files.review(due, choices, () if parsed.get_bool("plan") else exposed):
+        for warning in private_files.review(due, choices, () if parsed.get_bool("plan") else exposed()):
             log.add(warning)
     built = _build(client, project, name, parsed)
     existing = list_stack_objects(client, name, "/services")

@@ -3,9 +3,11 @@
 import os
 import re
 import shlex
+from collections import deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
+from itertools import islice
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
@@ -23,21 +25,24 @@ from swarmpy.features.images.plan import instructions
 from swarmpy.features.stacks.cli import git
 from swarmpy.model.choices import PUBLIC_FILE
 from swarmpy.model.labels.private_files import LABEL, MAX_NAMES, from_labels, name_of
-from swarmpy.model.storage import is_system_path
+from swarmpy.model.limits import MAX_BUNDLE_DEPTH, MAX_BUNDLE_ENTRIES
+from swarmpy.model.storage import DEPENDENCY_FOLDERS, bound_path, is_system_path
 from swarmpy.model.text import decode_text, first_few
 
 MAX_LISTED = 10
+WRITABLE_LEVELS = 3
+"""How deep a writable folder is searched. Below that, a name is more likely that of a user's upload."""
 _PRIVATE = re.compile(r"\.git|.*\.env|\.env\.(?!example|sample|dist|template).*")
 
 
 class Copy(NamedTuple):
-    """The private files of one service, by their paths in the build's context or else in a folder."""
+    """The private files of one service, by their paths in the build's context or else in its container."""
 
     service: str
     build: Build | None
     paths: list[str]
     unnamed: list[str]
-    """Those that neither the Dockerfile nor `.dockerignore` asks for. In a folder, all but `.env`."""
+    """Those that neither the Dockerfile, `.dockerignore` nor a mount of their own asks for."""
 
 
 def find(project: compose.Project, stack: str, services: Sequence[Spec] = ()) -> Iterator[Copy]:
@@ -47,11 +52,9 @@ def find(project: compose.Project, stack: str, services: Sequence[Spec] = ()) ->
     files = set(filter(os.path.isfile, map(os.path.realpath, read)))
     for spec in services:
         mounts = spec["TaskTemplate"]["ContainerSpec"].get("Mounts", ())
-        sources = (os.path.realpath(one["Source"]) for one in mounts if one["Type"] == "bind")
-        for folder in (source for source in sources if not is_system_path(source)):
-            inside = {os.path.relpath(path, folder) for path in files if path.startswith(f"{folder}/")}
-            if inside and (paths := sorted(inside - git.tracked_files(folder))):
-                yield Copy(spec["Name"], None, paths, [path for path in paths if name_of(path) != ".env"])
+        if found := [item for mount in mounts for item in _mounted(mount, mounts, files)]:
+            unnamed = [path for path, is_covered in found if not is_covered]
+            yield Copy(spec["Name"], None, [path for path, _ in found], unnamed)
     scope = Scope(project.model, stack)
     with suppress(compose.ComposeError):  # the build reports this error, and those below
         for build in (one for one in builds(project.model, stack) if not one.is_remote):
@@ -68,28 +71,36 @@ def review(copies: list[Copy], choices: list[dict[str, str]], exposed: Collectio
     has one, since no route hides what a published port serves.
     """
     public = {(one["name"], one["value"]) for one in choices if one["kind"] == PUBLIC_FILE.name}
+    copies = [
+        one._replace(unnamed=[path for path in one.unnamed if (one.service, name_of(path)) not in public])
+        for one in copies
+    ]
     warnings = []
     errors = []
-    for service, build, everything, unnamed in copies:
+    for service, build, everything, paths in copies:
         if len(set(map(name_of, everything))) > MAX_NAMES:
-            errors.append(f"service {service} gets over {MAX_NAMES} private files: leave out their folders")
-        if not (paths := [path for path in unnamed if (service, name_of(path)) not in public]):
+            excess = f"service {service} gets over {MAX_NAMES} private files, more than its routes can hide"
+            if build:
+                errors.append(f"{excess}: leave out their folders")
+            else:
+                warnings.append(excess)
+        if not paths:
             continue
-        allow = shlex.join(f"{PUBLIC_FILE.name}={name}" for name in dict.fromkeys(map(name_of, paths)))
-        listed = first_few(paths, MAX_LISTED)
-        if build is None:
-            warnings.append(
-                f"service {service} mounts a folder with private files ({listed}). Its routes answer 404 for "
-                "those names, but a published port does not. Move them out of it, or let visitors get them "
-                f"with 'swarmpy set {service} {allow}'"
-            )
-            continue
-        copied = f"{build.where}: the build of service {service} copies private files ({listed})"
-        advice = f"Add a line for each to {_ignore_file(build)}, or run 'swarmpy set {service} {allow}'"
+        names = (name_of(path) for one in copies if one.service == service for path in one.unnamed)
+        allow = shlex.join(f"{PUBLIC_FILE.name}={name}" for name in dict.fromkeys(names))
+        what = f"service {service} mounts a folder with"
+        cure = "Mount only what it needs"
+        if build:
+            what = f"{build.where}: the build of service {service} copies"
+            cure = f"Add a line for each to {_ignore_file(build)}"
+        what += f" private files ({first_few(paths, MAX_LISTED)})"
+        advice = f"{cure}, or run 'swarmpy set {service} {allow}'"
         if service in exposed:
-            errors.append(f"{copied}, which visitors of its published port may then download. {advice}")
+            errors.append(f"{what}, which visitors of its published port may then download. {advice}")
         else:
-            warnings.append(f"{copied}, so its routes answer 404 for those names. {advice}")
+            warnings.append(
+                f"{what}. Its routes answer 404 for those names, but a published port does not. {advice}"
+            )
     if errors:
         raise CommandError("\n".join([*map(escape_control, errors), "Nothing was changed."]))
     return list(map(escape_control, warnings))
@@ -102,6 +113,43 @@ def mark(services: list[Spec], copies: list[Copy], kept: Mapping[str, Spec]) -> 
         names.update(from_labels(kept.get(spec["Name"], {}).get("Labels", {})))
         if names:
             spec["Labels"] = {**spec.get("Labels", {}), LABEL: ",".join(sorted(names))}
+
+
+def _is_private(folder: str, path: str, read: set[str]) -> bool:
+    """Return whether a path in the folder is private, unless it is committed."""
+    return bool(_PRIVATE.fullmatch(os.path.basename(path))) or os.path.join(folder, path) in read
+
+
+def _mounted(mount: Spec, mounts: Sequence[Spec], read: set[str]) -> Iterator[tuple[str, bool]]:
+    """Yield the container's paths of a mount's private files, each with whether another mount covers it."""
+    options = mount.get("VolumeOptions", {}).get("DriverConfig", {}).get("Options", {})
+    source = mount["Source"] if mount["Type"] == "bind" else bound_path(options)
+    folder = os.path.realpath(source)
+    if not source or is_system_path(folder):
+        return
+    levels = MAX_BUNDLE_DEPTH if mount.get("ReadOnly") else WRITABLE_LEVELS
+    inside = {os.path.relpath(path, folder) for path in read if path.startswith(f"{folder}/")}
+    listed = islice(_walk(folder, levels), MAX_BUNDLE_ENTRIES)
+    inside.update(path for path in listed if _is_private(folder, path, read))
+    if inside:
+        inside -= git.tracked_files(folder)
+    target = PurePosixPath(mount["Target"])
+    within = [one["Target"] for one in mounts if target in PurePosixPath(one["Target"]).parents]
+    for path in sorted(inside):
+        yield str(target / path), any(map((target / path).is_relative_to, within))
+
+
+def _walk(folder: str, levels: int) -> Iterator[str]:
+    """Yield the readable paths in a folder, breadth first, except those within dependencies and `.git`."""
+    prefixes = deque([""])
+    while prefixes:
+        prefix = prefixes.popleft()
+        with suppress(OSError), os.scandir(os.path.join(folder, prefix)) as entries:
+            for entry in entries:
+                yield prefix + entry.name
+                is_skipped = entry.name == ".git" or entry.name in DEPENDENCY_FOLDERS
+                if entry.is_dir(follow_symlinks=False) and prefix.count("/") + 1 < levels and not is_skipped:
+                    prefixes.append(f"{prefix}{entry.name}/")
 
 
 def _copied(build: Build, read: set[str]) -> tuple[list[str], list[str]]:
@@ -117,11 +165,7 @@ def _copied(build: Build, read: set[str]) -> tuple[list[str], list[str]]:
     rules = dockerignore.parse(ignored)
     named = sources | {rule.pattern for rule in rules if rule.exception}
     context = os.path.realpath(build.context)
-    private = (
-        path
-        for path in dockerignore.select(build.context, rules)
-        if _PRIVATE.fullmatch(os.path.basename(path)) or os.path.join(context, path) in read
-    )
+    private = (path for path in dockerignore.select(build.context, rules) if _is_private(context, path, read))
     committed = git.tracked_files(build.context)
     paths = [path for path in private if path not in committed and _is_swept_up(path, sources)]
     return paths, [path for path in paths if not _is_named(path, named)]

@@ -218,7 +218,7 @@ def _path_pattern(path: str) -> str:
 
 def _hide_private_files(backend: Backend) -> Iterator[str]:
     """Yield the rules that answer 404 for `.git` and `.env` directly below the route's path, and at any depth
-    for the private files of the service's build.
+    for the service's private files.
 
     `txn.path` is normalized, but some servers also ignore case, or take a backslash for a slash.
     """
