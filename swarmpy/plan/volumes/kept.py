@@ -147,12 +147,14 @@ def unmounted_volumes(task: Task) -> dict[str, str]:
     """Return the names of the volumes that a running task could keep but has no mount of, by path."""
     if not task.status.reusable_volumes or not task.desired is task.status.state is TaskState.RUNNING:
         return {}
-    named = mounted_paths(task.template) - _anonymous_paths(task)
+    named = mounted_paths(task.template) - anonymous_paths(task.template)
     return {path: name for path, name in task.status.reusable_volumes if path not in named}
 
 
-def _anonymous_paths(task: Task) -> set[str]:
-    return {posixpath.normpath(mount.target) for mount in task.view.container.mounts if needs_name(mount)}
+def anonymous_paths(template: str) -> set[str]:
+    """Return the targets of a task template's (JSON) anonymous volumes that have no name yet."""
+    mounts = template_view(template).container.mounts
+    return {posixpath.normpath(mount.target) for mount in mounts if needs_name(mount)}
 
 
 def plan(_now: int, state: ClusterState, unrecorded: Mapping[str, Task], _limit: int) -> Plan:
@@ -172,7 +174,7 @@ def _due_volumes(state: ClusterState, service: Service, task: Task) -> dict[str,
     the slot has another task, because either may be the one that stays.
     """
     reported = unmounted_volumes(task)
-    declared = _anonymous_paths(task)
+    declared = anonymous_paths(task.template)
     if not reported or task.is_canary or not may_keep(state, service):
         return {}
     paths = reported.keys() - declared

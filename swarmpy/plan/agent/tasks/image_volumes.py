@@ -4,7 +4,6 @@ The node reports their names and which of them are empty, and does not delete th
 has these volumes, and the named ones over a built image, follow the image's files.
 """
 
-import posixpath
 from collections.abc import Iterator
 
 from swarmpy.gotemplate.errors import TemplateError
@@ -29,8 +28,7 @@ from swarmpy.plan.agent.tasks.model import (
 )
 from swarmpy.plan.template import expand_container
 from swarmpy.plan.volumes.built_files import followed_mounts
-from swarmpy.plan.volumes.data import needs_name
-from swarmpy.plan.volumes.kept import image_mounts, mounted_paths
+from swarmpy.plan.volumes.kept import anonymous_paths, image_mounts, mounted_paths
 
 RETENTION = 7 * 24 * 3600 * SECOND
 """How long a volume with data outlasts its container if no later task takes it over."""
@@ -113,8 +111,7 @@ def reusable_volumes(local: LocalTask, container: Container) -> ImageVolumes:
     """Return the volumes that a successor could take over: the image's, and those of anonymous mounts."""
     if not (container.alive and container.anonymous_volumes) or local.assigned.job:
         return ()
-    mounts = template_view(local.assigned.template).container.mounts
-    paths = {*container.image_volumes, *(posixpath.normpath(one.target) for one in mounts if needs_name(one))}
+    paths = {*container.image_volumes, *anonymous_paths(local.assigned.template)}
     return tuple(item for item in container.anonymous_volumes if item[0] in paths)
 
 
