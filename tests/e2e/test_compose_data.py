@@ -1,5 +1,8 @@
 """Volumes do on real Engines what a Compose project expects of them, for a deployer with default settings."""
 
+import re
+import shlex
+
 import pytest
 
 from tests.e2e.cluster import wait_until
@@ -122,6 +125,93 @@ def test_private_file_in_a_sent_folder_is_hidden(user):
     assert status() == "404"
     user.run("set", "private_web", "public-file=live")
     wait_until(lambda: status() == "200", 30, "the choice allows it")
+
+
+def test_mounted_project_is_not_served_on_a_port_until_that_is_allowed(user):
+    for name in ("index.html", ".env", ".git/config", "api/prod.env"):
+        (user.folder / name).parent.mkdir(exist_ok=True)
+        (user.folder / name).write_text("A=1\n")
+    user.cluster.swarmpy("grant", "add", "mounted", f"bind={user.folder}")
+    web = idle(command="httpd -f -p 8000 -h /app", volumes=[".:/app"])
+    said = user.deploy({"web": web | {"ports": ["8080:8000"]}}, code=1)
+    assert "mounted_web" not in user.run("service", "ls")
+    [command] = re.findall("'swarmpy (set .*?)'", said)
+    user.run(*shlex.split(command))
+    assert "private files" not in user.deploy({"web": web | {"ports": ["8080:8000"]}})
+    wait_served(user.cluster, "m1", port=8080)
+
+
+def test_advice_of_a_drain_moves_a_bound_folder_with_every_row(user, lab):
+    def rows(node):
+        return lab.exec_on(node, "cat", "/srv/rows/all").stdout.splitlines()
+
+    lab.swarmpy("grant", "add", "advice", "bind=/srv/rows")
+    build(user, "VOLUME /state")
+    script = "while :; do echo $(cat /rows/all | wc -l) >>/rows/all; sleep 0.1; done"
+    services = {
+        "db": idle(build=".", volumes=["/srv/rows:/rows"], command=["sh", "-c", script.replace("$", "$$")])
+    }
+    user.deploy(services)
+    user.shell("db", "echo kept >/state/row")
+    said = lab.swarmpy("node", "update", "--availability", "drain", "m1").stderr
+    try:
+        print(said)
+        stop, start = re.findall("'swarmpy (service (?:scale|update) .*?)'", said)[:2]
+        user.run(*shlex.split(stop))
+        wait_until(lambda: not lab.container_ids("advice_db", "m1"), 60, "it has stopped")
+        copied = rows("m1")
+        lab.exec_on("w1", "sh", "-c", 'mkdir /srv/rows; printf "%s\\n" "$@" >/srv/rows/all', "sh", *copied)
+        user.run(*shlex.split(start.replace("NODE", "w1")))
+        assert is_on(lab, "advice_db", "w1")
+    finally:
+        lab.swarmpy("node", "update", "--availability", "active", "m1")
+    user.deploy(services)
+    assert is_on(lab, "advice_db", "w1")
+    moved = rows("w1")
+    assert (rows("m1"), len(moved) > len(copied) > 0) == (copied, True)
+    assert moved == [str(number) for number in range(len(moved))]
+    assert user.shell("db", "cat /state/row") == "kept"
+
+
+@pytest.mark.restic
+def test_canary_gets_a_new_image_volume_and_the_slots_keep_theirs(user, lab):
+    def release(version):
+        build(user, f"RUN mkdir /www; echo {version} >/www/index.html\nVOLUME /data")
+        deploy = QUICK | {"replicas": 2, "labels": {"io.swarmpy.canary": "50%"}}
+        web = idle(build=".", command="httpd -f -p 8000 -h /www", deploy=deploy)
+        user.deploy({"web": web | {"x-routes": ["canary.test,port=8000,tls=off"]}})
+
+    def in_each(script):
+        containers = ((node, one) for node in ("m1", "w1") for one in lab.container_ids("canary_web", node))
+        return sorted(
+            lab.engine("exec", one, "sh", "-c", script, node=node).stdout.strip() for node, one in containers
+        )
+
+    def content():
+        wait_until(lambda: not lab.stopping_count("canary_web"), 60, "the old tasks have stopped")
+        return in_each("echo $(cat /www/index.html /data/*)")
+
+    def snapshot():
+        done = lab.swarmpy("snapshot", "create", "--stack", "canary", check=False, seconds=120)
+        return done.stdout + done.stderr
+
+    lab.swarmpy("grant", "add", "canary", "host=canary.test")
+    release(1)
+    for slot in (1, 2):
+        user.shell(f"web.{slot}", f"echo row{slot} >/data/row")
+    listing = ("volume", "ls", "--format", "{{.Users}}")
+    wait_until(lambda: user.run(*listing).split().count("canary_web") == 2, 30, "both are kept")
+    release(2)
+    assert set(content()) == {"1 row1", "1 row2", "2"}
+    in_each("test -e /data/row || echo new >/data/row")
+    wait_until(lambda: "no slot keeps it yet" in snapshot(), 60, "a snapshot names the canary's volume")
+    user.run("service", "abort", "canary_web")
+    assert content() == ["1 row1", "1 row2"]
+    release(3)
+    user.run("service", "promote", "canary_web")
+    lab.wait_running("canary_web", 2, seconds=90)
+    assert content() == ["3 row1", "3 row2"]
+    assert "complete: 2 volumes" in snapshot()
 
 
 @pytest.mark.restic
