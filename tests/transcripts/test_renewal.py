@@ -7,6 +7,7 @@ import re
 import pytest
 
 from swarmpy.sim.fakes import volumes as fake_volumes
+from swarmpy.sim.workloads.owner import DEPLOYER
 from tests.transcripts.terminal import run
 
 RENEW = "swarmpy service restart --renew-anon-volumes blog_web"
@@ -34,6 +35,20 @@ def test_command_waits_for_the_new_task_after_a_completed_update(tmp_path):
         assert "swarmpy snapshot restore" in said
         assert "not stable" not in said
         assert starts(terminal) == (1, 3)
+
+    run(tmp_path, script)
+
+
+def test_a_deployer_renews_the_volumes_of_their_own_stack_only(tmp_path):
+    async def script(terminal):
+        await deploy(terminal, "web:1")
+        await terminal.type("swarmpy stack deploy -c compose.yaml acme")
+        await terminal.create_deployer()
+        assert (await terminal.run_cli(DEPLOYER, RENEW)).code == 1
+        output = await terminal.run_cli(DEPLOYER, RENEW.replace("blog", "acme"))
+        assert output.code == 0, output.text
+        assert "swarmpy snapshot restore" in output.text
+        assert starts(terminal) == (1, 1)
 
     run(tmp_path, script)
 

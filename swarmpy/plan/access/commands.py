@@ -183,13 +183,19 @@ def owns_data(state: ClusterState, user: User | None, name: str) -> bool:
 
 
 def _own_data(
-    state: ClusterState, user: User, command: c.StartSnapshot | c.RestoreVolumes | c.CancelRestore
+    state: ClusterState,
+    user: User,
+    command: c.StartSnapshot | c.RestoreVolumes | c.EmptyVolumes | c.CancelRestore,
 ) -> None:
     if isinstance(command, c.CancelRestore):
         check_data(state, user, command.name)
     elif isinstance(command, c.RestoreVolumes):
         for name in command.restores:
             check_data(state, user, name)
+    elif isinstance(command, c.EmptyVolumes):
+        for names in command.names.values():
+            for name in names:
+                check_data(state, user, name)
     elif (scope := command.snapshot.scope) is None or command.snapshot.erases:
         admin_only(state, user, command)
     elif scope.stack:

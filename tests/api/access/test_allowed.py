@@ -180,7 +180,7 @@ ROUTES = {
 """The routes, by the action that they need and the target that is checked."""
 
 DEPLOYER_COMMANDS = {
-    Permission.OWN_DATA: {"start-snapshot", "restore-volumes", "cancel-restore"},
+    Permission.OWN_DATA: {"start-snapshot", "restore-volumes", "empty-volumes", "cancel-restore"},
     Permission.OWN_CHOICES: {"set-choices"},
     Permission.NEW_SERVICE: {"create-service"},
     Permission.OWN_SERVICE: {

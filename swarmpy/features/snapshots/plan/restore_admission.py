@@ -233,7 +233,7 @@ def _complete_bind(state: ClusterState, old: Volume, new: Volume, restore_id: st
 
 COMMANDS = (
     Declaration(RestoreVolumes, _admit_request, Permission.OWN_DATA, audit=ROUTINE),
-    Declaration(EmptyVolumes, _admit_empty, gated="renewals of volumes", audit=ROUTINE),
+    Declaration(EmptyVolumes, _admit_empty, Permission.OWN_DATA, gated="renewals of volumes", audit=ROUTINE),
     Declaration(CancelRestore, _admit_cancel, Permission.OWN_DATA, audit=ROUTINE),
     Declaration(AdvanceRestores, _admit_advance, audit=ROUTINE),
     Declaration(ReportRestore, _admit_report, audit=ROUTINE),
