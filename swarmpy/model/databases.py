@@ -100,6 +100,11 @@ class MajorChange(NamedTuple):
     old: str
     new: str
 
+    @property
+    def is_upgrade(self) -> bool:
+        """Whether the new version is the higher one."""
+        return [*map(int, self.old.split("."))] < [*map(int, self.new.split("."))]
+
 
 def major_change(old: str, new: str) -> MajorChange | None:
     """Return how two images, each as NAME:TAG, differ in their database's major version, if the tags tell."""

@@ -141,7 +141,14 @@ class DataRollbackApi:
         admit = partial(admit_step, self._context.rules())
         restored = state.with_changes(phases.outdated_checkpoints(state.at, state, chosen.restores))
         steps = rollback.plan(
-            state.at, restored, target, key, admit=admit, run_jobs=params.run_jobs, user=restricted_user()
+            state.at,
+            restored,
+            target,
+            key,
+            admit=admit,
+            run_jobs=params.run_jobs,
+            user=restricted_user(),
+            returned=[one.name for one in chosen.restores],
         )
         steps = list(choice.with_stopped_jobs(state, target, moment.taken_at, steps))
         values = choice.saved_values(state, moment, target)

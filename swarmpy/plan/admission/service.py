@@ -52,7 +52,7 @@ from swarmpy.plan.lookup.needs import affects_routes
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
 from swarmpy.plan.orchestrator.probe_history import has_regressed
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
-from swarmpy.plan.orchestrator.update_failures import PAUSED, is_updating, note_rollback
+from swarmpy.plan.orchestrator.update_failures import PAUSED, downgrade_note, is_updating, note_rollback
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import affinity, foreign, last_images
 from swarmpy.state.changes import Delete, Put
@@ -227,6 +227,9 @@ def _apply_rollback(now: int, state: ClusterState, service: Service) -> Service:
         return staging.aborted(now, state, service, canary, ROLLED_BACK)
     if service.held is not None and service.held.spec:
         return adopt_spec(replace(service, held=None), service.view.replicas)
+    if note := downgrade_note(state, service, service.previous_spec):
+        restore = f"run 'swarmpy service restore {service.name}' to return with the data"
+        raise FailedPrecondition(f"service {service.name}: {note}; otherwise {restore}")
     rolled_back = _roll_back(now, _with_stack_settings(state, replace(service, canary=None)))
     rolled_back = adopt_spec(rolled_back, service.view.replicas)
     resolve_networks(state, parse_spec(rolled_back.spec))  # its networks may have been removed

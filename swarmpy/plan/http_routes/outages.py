@@ -12,6 +12,8 @@ from swarmpy.plan.orchestrator.failures import is_current_failure, log_task
 from swarmpy.plan.orchestrator.resumption import is_unsupervised
 from swarmpy.plan.orchestrator.update_failures import (
     PAUSED,
+    data_advice,
+    downgrade_note,
     return_advice,
     rollback_command,
 )
@@ -70,6 +72,8 @@ def _advice(state: ClusterState, service: Service) -> str:
         and not update.by_user
         and _can_roll_back(state, service)
     ):
+        if note := downgrade_note(state, service, service.previous_spec):
+            return note + data_advice(state, service)
         advice = f"run '{rollback_command(state, service)}'"
         if status_text.update_reason(update.message) != "may-have-migrated":
             return advice

@@ -1,25 +1,29 @@
 """Failure actions for updates and rollbacks: pause, continue or roll back, following Swarm's rules.
 
 Unlike in Swarm, a service that has a route or is behind one rolls back by default, unless the new image may
-have migrated its data.
+have migrated its data. `downgrade_note` has the rule that holds for every kind of rollback.
 """
+
+from collections.abc import Collection
 
 from msgspec.structs import replace
 
 from swarmpy.model import databases
 from swarmpy.model.errors import ClusterError, FailedPrecondition
-from swarmpy.model.images import repository_of
+from swarmpy.model.images import canonical_name, repository_of
 from swarmpy.model.kinds import REGISTRY, template_references
 from swarmpy.model.labels import BUILT_LABEL, NAMESPACE_LABEL, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Checkpoint, Release, Service, Task, UpdateStatus
 from swarmpy.model.specs import Mount, UpdateConfig, service_view
 from swarmpy.model.status_text import MESSAGE_MAY_HAVE_MIGRATED, MESSAGE_ROLLED_BACK
+from swarmpy.model.storage import noun_of
 from swarmpy.plan.allocator import ports
 from swarmpy.plan.lookup.autoscale_policy import adopt_spec
 from swarmpy.plan.lookup.namespaces import bypassed_owner
 from swarmpy.plan.lookup.needs import affects_routes, routed_in_front
 from swarmpy.plan.orchestrator import completion
+from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes import checkpoints, data
@@ -47,10 +51,7 @@ def failure_action(state: ClusterState, service: Service) -> str:
 
 
 def returns_with_checkpoint(service: Service) -> bool:
-    """Return whether a failed update is rolled back if its checkpoint is restored, and only then.
-
-    That is no failure action: the older major version must never start on what the newer one has written.
-    """
+    """Return whether a failed update is rolled back if its checkpoint is restored, and only then."""
     return checkpoints.is_changing_major_version(service) and not service.view.sets_failure_action
 
 
@@ -97,6 +98,8 @@ def fail_update(
         advice = f"; if the data was migrated, {checkpoints.restore_advice(state, checkpoint)}"
     if status.state == ROLLBACK_STARTED:
         return _pause(service, status, ROLLBACK_PAUSED, f"rollback paused {reason}{advice}")
+    if not restored and (note := downgrade_note(state, service, service.previous_spec)):
+        return _pause(service, status, PAUSED, f"update paused {reason}; {note}{data_advice(state, service)}")
     is_undoable = checkpoint is not None and _may_be_undone(checkpoint, service)
     returns_with_data = (restored or is_undoable) and returns_with_checkpoint(service)
     if failure_action(state, service) != "rollback" and not returns_with_data:
@@ -109,10 +112,7 @@ def fail_update(
     elif not service.view.sets_failure_action and (source := _migrated_mount(state, service)):
         if not _stack_rolls_back(state, service):
             reason += f"; {migration_note(source, rollback_command(state, service))}"
-            if checkpoint is not None:
-                advice = f"; otherwise {checkpoints.restore_advice(state, checkpoint)}"
-            else:
-                advice = return_advice(state, service)
+            advice = data_advice(state, service)
         return _pause(service, status, PAUSED, f"update paused {reason}{advice}")
     try:
         rolled_back = _roll_back(now, state, service, f"{MESSAGE_ROLLED_BACK} {reason}{advice}")
@@ -125,6 +125,45 @@ def _may_be_undone(checkpoint: Checkpoint, service: Service) -> bool:
     """Return whether no access to the new version is known, and a rollback leads to the copy's image."""
     is_unexposed = checkpoint.phase == "trial" and not checkpoint.reason
     return is_unexposed and checkpoints.image_of(service.previous_spec) == checkpoint.image
+
+
+def downgrade_note(state: ClusterState, service: Service, spec: str, returned: Collection[str] = ()) -> str:
+    """Say why no rollback may give the service the earlier `spec`, or return "".
+
+    None starts a known database's older major version on data that a newer one has run on, unless that data
+    goes back too: with a checkpoint, or as one of the volumes and folders `returned`. A person who knows
+    better names the image in an update.
+    """
+    image = checkpoints.image_of(spec)
+    change = _upgrade(image, service.view.task_template.container.image)
+    if change is None or service.view.is_job or checkpoints.returns_data(state, service, image):
+        return ""
+    tasks = sorted(state.tasks_of(service.id), key=lambda task: task.created_at)
+    last = {task.slot_key: task.view.container.image for task in tasks if _may_have_run(service, task)}
+    if last and not any(_upgrade(image, ran) for ran in last.values()):
+        return ""
+    at_risk = _data_sources(state, service) & _data_sources(state, replace(service, spec=spec))
+    if not (source := min(at_risk.difference(returned), default="")):
+        return ""
+    command = f"swarmpy service update --image {image} {service.name}"
+    return migration_note(f"{noun_of(source)} {source} to {change.product} {change.new}", command)
+
+
+def _upgrade(old: str, new: str) -> databases.MajorChange | None:
+    change = databases.major_change(canonical_name(old), canonical_name(new))
+    return change if change and change.is_upgrade else None
+
+
+def _data_sources(state: ClusterState, service: Service) -> set[str]:
+    task = new_task(state.at, state, service, 1, origin="volume")
+    return {one.source for one in data.classify(state, task, service) if one.holds_data and one.source}
+
+
+def data_advice(state: ClusterState, service: Service) -> str:
+    """Return a clause with the command that undoes the service's last update with its data, or ""."""
+    if checkpoint := checkpoints.awaiting_repair(state, service):
+        return f"; otherwise {checkpoints.restore_advice(state, checkpoint)}"
+    return return_advice(state, service)
 
 
 def rollback_command(state: ClusterState, service: Service) -> str:

@@ -52,6 +52,17 @@ def is_changing_major_version(service: Service) -> bool:
     return is_updating and changes_major_version(service.previous_spec, service.spec)
 
 
+def returns_data(state: ClusterState, service: Service, image: str) -> bool:
+    """Return whether a rollback to `image` finds its own data, because no client is known to have reached
+    the newer one since the checkpoint.
+    """
+    checkpoint = of_service(state, service.name)
+    if checkpoint is None or checkpoint.image != image:
+        return False
+    is_unexposed = checkpoint.phase == "trial" and not checkpoint.reason
+    return is_unexposed or checkpoint.is_pending or checkpoint.phase == "restoring"
+
+
 def delays_start(state: ClusterState, task: Task) -> bool:
     """Return whether the task's node must not be told to start it yet.
 

@@ -4,7 +4,7 @@ import pytest
 
 from swarmpy.features.stacks.plan.route_check.judge import ReleaseJudge
 from swarmpy.model import commands as c
-from swarmpy.model.labels import BUILT_LABEL
+from swarmpy.model.labels import BUILT_LABEL, ROUTES_LABEL
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.orchestrator.update_failures import failure_action
 from swarmpy.state import serialization
@@ -164,7 +164,9 @@ def test_the_older_image_of_a_database_is_never_started(atomic, fields, others):
     release = site.release(db(500, **fields), atomic=atomic)
     assert release == site.latest
     assert "volume data" in release.reason
-    assert "'swarmpy stack rollback --to 1 s'" in release.reason
+    lacks_checkpoint = bool(site.state.service_named("backup"))
+    command = "service update --image postgres:1 db" if lacks_checkpoint else "stack rollback --to 1 s"
+    assert f"'swarmpy {command}'" in release.reason
     assert (site.tags("db"), site.update_of("db").state) == ({"500"}, "paused")
     assert site.release(member("worker", "crash"), atomic=True).state == "failed"
     assert site.tags("db") == {"500"}
@@ -181,10 +183,24 @@ def test_a_major_version_that_has_run_is_not_rolled_back_without_its_data(labels
     site = Site(database("16"))
     site.start(database("17-crash"))
     site.seconds_until(lambda: site.update_of("other"))
-    # Clients send this default back, and an explicit rollback needs no checkpoint.
+    # Clients send this default back.
     assert failure_action(site.state, site.state.service_named("other")) == "pause"
     site.seconds_until(lambda: site.update_of("other").state != "updating")
     assert site.update_of("other").state == "paused"
+
+
+def test_a_built_database_with_routes_and_replicas_keeps_its_new_major_version():
+    def database(tag):
+        labels = {BUILT_LABEL: "id", ROUTES_LABEL: "db.test,port=80,tls=off"}
+        mount = {"Type": "volume", "Source": "rows", "Target": "/data"}
+        image = {"Image": f"influxdb:{tag}"}
+        return service("other", container=image, labels=labels, mounts=[mount], replicas=2)
+
+    site = Site(database("1"))
+    site.start(database("2-crash"))
+    site.seconds_until(lambda: site.update_of("other") and site.update_of("other").state != "updating")
+    assert site.update_of("other").state == "paused"
+    assert "'swarmpy service update --image influxdb:1 other'" in site.update_of("other").message
 
 
 def test_the_rest_is_rolled_back_and_the_paused_database_does_not_block_the_fix():

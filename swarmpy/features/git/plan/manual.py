@@ -8,18 +8,20 @@ from dataclasses import replace
 
 import msgspec
 
-from swarmpy.features.stacks.plan.deploy import Stack, Step
+from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step
 from swarmpy.features.stacks.plan.deploy.diff import changed_paths
 from swarmpy.features.stacks.plan.releases import recording, run_once
 from swarmpy.features.stacks.plan.settings import deployment, stored
 from swarmpy.model import compose_terms
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand
+from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Build, Release, ReleaseSpec
 from swarmpy.model.specs import service_view
 from swarmpy.plan.declaration import Admitted
+from swarmpy.plan.orchestrator.update_failures import downgrade_note
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.settings.specs import comparable, without_settings
 from swarmpy.state.cluster_state import ClusterState
@@ -47,6 +49,8 @@ def with_settings(state: ClusterState, stack: Stack, build: Build) -> Stack:
 
     Jobs that would undo a rollback are marked as skipped.
     """
+    if build.head not in ("", build.commit):
+        _check_no_downgrade(state, stack)
     settings = stored.of(state, stack.name)
     counts = {
         name: count
@@ -56,6 +60,14 @@ def with_settings(state: ClusterState, stack: Stack, build: Build) -> Stack:
     settings = msgspec.structs.replace(settings, replicas=counts)
     stack = deployment.apply(state, stack, settings, "repeat" if build.head else "commit")
     return replace(stack, skipped_jobs=stack.skipped_jobs | _skipped_jobs(state, stack, build))
+
+
+def _check_no_downgrade(state: ClusterState, stack: Stack) -> None:
+    """New variables for the commit of a rollback must not take back a database that it has left out."""
+    for text, _ in stack.services:
+        service = state.service_named(service_view(text).name)
+        if service and (note := downgrade_note(state, service, text)):
+            raise StackError("service", service.name, FailedPrecondition(note))
 
 
 def _skipped_jobs(state: ClusterState, stack: Stack, build: Build) -> frozenset[str]:

@@ -99,6 +99,7 @@ class ReleasesApi:
                 )
         for restored in (item for item in releases if item.number == releases[-1].restores):
             listed[-1]["left_out"] = route_verdict.kept_services(state, restored)
+            listed[-1]["left_upgraded"] = list(rollback.downgrades(state, restored))
             listed[-1]["left_joined"] = rollback.bypasses(state, restored)
         target = await self._default_target(state, stack) if releases else None
         reply = {"releases": listed, "rollback_target": target.number if target else None, "notice": ""}

@@ -155,7 +155,9 @@ def _fail(ledger: Ledger, release: Release, admit: AdmitStep, verdict: release_o
         reason = f"{failed.reason}; it was not rolled back: no release before it succeeded"
         ledger.put(replace(failed, reason=reason))
         return
-    kept = route_verdict.kept_services(ledger.state, target)
+    kept = sorted(
+        {*route_verdict.kept_services(ledger.state, target), *rollback.downgrades(ledger.state, target)}
+    )
     if kept and set(kept).issuperset(release.changed):
         return
     if kept:

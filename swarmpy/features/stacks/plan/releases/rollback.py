@@ -9,7 +9,7 @@ from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, network
 from swarmpy.features.stacks.plan.deploy.diff import changed_paths
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.planner import keeps_authenticator
-from swarmpy.features.stacks.plan.releases import held, run_once
+from swarmpy.features.stacks.plan.releases import held, run_once, undo
 from swarmpy.features.stacks.plan.settings import rollbacks, stored
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
@@ -23,10 +23,12 @@ from swarmpy.plan.declaration import AdmitStep
 from swarmpy.plan.lookup.namespaces import bypassed_owner
 from swarmpy.plan.lookup.stacks import is_followed, owned
 from swarmpy.plan.orchestrator.namespaces import is_sharer
+from swarmpy.plan.orchestrator.update_failures import downgrade_note
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.releases.data import is_unscheduled_job
 from swarmpy.plan.settings.specs import comparable, without_settings
 from swarmpy.plan.volume_lifecycle.image_volumes import unkept_data
+from swarmpy.plan.volumes.saved import repositories
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -61,6 +63,16 @@ def bypasses(state: ClusterState, target: Release) -> dict[str, str]:
             earlier = service_view(specs.text_of(kept)).task_template
             found[name] = bypassed_owner(service.view.task_template, earlier)
     return {name: owner for name, owner in found.items() if owner}
+
+
+def downgrades(state: ClusterState, target: Release, returned: Collection[str] = ()) -> dict[str, str]:
+    """Return the databases that must not get their major version of `target`, each with the reason."""
+    found = {}
+    for name, kept in sorted(history.specs_of(state, target).items()):
+        service = state.service_named(name)
+        if service and (note := downgrade_note(state, service, specs.text_of(kept), returned)):
+            found[name] = note
+    return found
 
 
 def describe_bypasses(bypassing: Mapping[str, str]) -> str:
@@ -181,7 +193,7 @@ def release_for(
     )
 
 
-def plan(
+def plan(  # noqa: PLR0913 - each kind of rollback has its own keyword
     now: int,
     state: ClusterState,
     target: Release,
@@ -191,12 +203,20 @@ def plan(
     run_jobs: bool = False,
     user: User | None = None,
     leave: Collection[str] = (),
+    returned: Collection[str] = (),
 ) -> list[Step]:
     """Return the steps in submission order. New IDs derive from `seed`. Raises StackError.
 
-    The services in `leave` stay as they are, and none waits for them.
+    The services in `leave` stay as they are, and none waits for them. The volumes and folders in `returned`
+    go back too.
     """
     state, target, warnings = _restored(state, target, run_jobs=run_jobs)
+    for name, note in downgrades(state, target, returned).items():
+        if name not in leave:
+            with_data = f"; otherwise run '{undo.by_release(target.stack, target.number)}'"
+            raise StackError(
+                "service", name, FailedPrecondition(note + with_data if repositories(state) else note)
+            )
     kept = history.specs_of(state, target)
     texts = _declared(state, target)
     skipped = {

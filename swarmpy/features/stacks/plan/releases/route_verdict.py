@@ -15,6 +15,7 @@ from swarmpy.plan.orchestrator.update import COMPLETED
 from swarmpy.plan.orchestrator.update_failures import (
     PAUSED,
     UPDATING,
+    downgrade_note,
     fail_update,
     foreign_data,
     migration_note,
@@ -65,7 +66,8 @@ def _fail(now: int, state: ClusterState, release: Release, service: Service, rea
     reopened = replace(service.update, state=UPDATING, completed_at=0)
     source = foreign_data(state, service)
     is_upgrade = source and image_of(service.spec) != image_of(service.previous_spec)
-    if not is_upgrade or service.view.update.failure_action == "continue":
+    is_major = downgrade_note(state, service, service.previous_spec)
+    if not is_upgrade or is_major or service.view.update.failure_action == "continue":
         return list(fail_update(now, state, replace(service, update=reopened), reason).changes)
     message = f"update paused {reason}; {migration_note(source, _undo_command(state, release, service))}"
     message += return_advice(state, service)
