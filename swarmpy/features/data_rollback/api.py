@@ -132,10 +132,12 @@ class DataRollbackApi:
             chosen = choice.choose_volumes(state, stack, moment, params.volumes, checkouts)
         self._check_access(state, stack, moment, chosen.restores)
         notes = list(moment.notes)
+        if target is not None and (params.snapshot or params.at is not None):  # the user chose both
+            notes += changes_since(state, history.service_names(state, stack), moment.taken_at)
+        else:
+            choice.check_code_fits(state, stack, moment, params.volumes)
         if target is None:
             state, target = choice.code_of(state, stack, moment)
-        elif params.snapshot or params.at is not None:
-            notes += changes_since(state, history.service_names(state, stack), moment.taken_at)
         state, target, substitutes = choice.without_failures(state, target)
         key = self._context.new_id()
         admit = partial(admit_step, self._context.rules())

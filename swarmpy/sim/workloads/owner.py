@@ -46,7 +46,7 @@ _RESTORE = re.compile(
     r"swarmpy snapshot restore(?: --overwrite| --(?:at|from|node) [\w:-]+)+ ([a-z\d/][\w/.-]*\w)"
 )
 _RESTORE_NODE = re.compile(r"swarmpy snapshot restore --from \w+(?=')")
-_NAMES_TO_ADD = re.compile(r"the snapshot lacks .* these names to the command: ([\w/]+(?:, [\w/]+)*)")
+_DATA_ALONE = re.compile(r"may have migrated the other data.* the data alone with '(.*?)'")
 _UNCHANGED = re.compile(r"has not changed|Nothing was changed")
 _CHECKPOINT = re.compile(r"'(swarmpy service restore \w+)' to return to the image and the data of (.*?) UTC")
 _GONE = re.compile(r"snapshot.* (erased|lost)\b", re.IGNORECASE)
@@ -122,8 +122,8 @@ class Owner:
         self._favourite = rng.choice(self.shops)
         self._releases = {shop.name: _Releases() for shop in self.shops}
         self._undo_commands: list[UndoCommand] = []
-        self._service_undos: dict[str, int] = {}
-        """The commands that undo a `service restore`.
+        self._partial_undos: dict[str, int] = {}
+        """The commands that undo a return of only some of the data.
 
         Each has the number of containers that had started when it was printed.
         """
@@ -458,8 +458,8 @@ class Owner:
         shop = next(shop for shop in self.shops if shop.name == undo.stack)
         self._sim.trace.emit("model", f"following {undo}")
         result = await self._bring_back(shop, undo.user, undo.command, undo.contents, may_disturb=may_disturb)
-        if names := self._names_to_add(undo, result):
-            await self._follow(replace(undo, command=f"{undo.command} {names}"), may_disturb=may_disturb)
+        if command := self._data_alone(undo, result):
+            await self._follow(replace(undo, command=command), may_disturb=may_disturb)
             return
         if result.output.code and not result.is_disturbed and not await self._may_be_gone(undo):
             self._violate("way-back", f"{undo} failed: {result.output.text}")
@@ -468,17 +468,17 @@ class Owner:
             self._on_replaced(shop, is_rollback="rollback" in undo.command)
         await self._note_undo_commands(shop, result)
 
-    def _names_to_add(self, undo: UndoCommand, result: Result) -> str:
-        """Return the volume names that the undo of a `service restore` asks the user to add, or "".
+    def _data_alone(self, undo: UndoCommand, result: Result) -> str:
+        """Return the command that the refused undo of a partial return offers instead, or "".
 
-        The command may ask for them only if a job has run since the restore.
+        The undo may be refused only if a job has run since that return.
         """
-        found = _NAMES_TO_ADD.search(result.output.text)
-        if found is None or undo.command not in self._service_undos:
+        found = _DATA_ALONE.search(result.output.text)
+        if found is None or undo.command not in self._partial_undos:
             return ""
-        for _, stack, image in self._applications.starts[self._service_undos[undo.command] :]:
+        for _, stack, image in self._applications.starts[self._partial_undos[undo.command] :]:
             if stack == undo.stack and image.startswith((GOOD_JOB, BAD_JOB)):
-                return found[1].replace(",", "")
+                return found[1]
         return ""
 
     async def _bring_back(
@@ -493,12 +493,9 @@ class Owner:
         result = await self._run(user, command, promised, may_disturb=may_disturb)
         if not _RETURN.match(command):
             return result
-        if (
-            "service restore" in command
-            and result.replacements
-            and (undo := _ROLLBACK.search(result.output.text))
-        ):
-            self._service_undos[undo[0]] = len(self._applications.starts)
+        is_partial = "service restore" in command or set(promised) < set(shop.volumes)
+        if is_partial and result.replacements and (undo := _ROLLBACK.search(result.output.text)):
+            self._partial_undos[undo[0]] = len(self._applications.starts)
         releases = self._releases[shop.name]
         if result.replacements or result.output.code == 0:
             contents = {volume: self._ledger.between(volume, start) for volume in promised}

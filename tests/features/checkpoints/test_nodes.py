@@ -296,8 +296,28 @@ def test_the_undo_of_a_restore_runs_no_old_code_on_data_that_was_migrated_since(
         assert last_return(cluster.state.at, cluster.state, "shop")["command"] == undo
         await cluster.deploy("shop", file("app:1", "side:3"))
         assert not last_return(cluster.state.at, cluster.state, "shop")["command"]
-        for command in (undo, "stack rollback --data --to 2 shop"):
-            assert "the snapshot lacks volume shop_shared" in await cluster.cli(command, code=1)
+        for command in (undo, f"{undo} shop_data", "stack rollback --data --to 2 shop"):
+            assert "may have migrated the other data" in await cluster.cli(command, code=1)
+        assert [one.image for _, one in cluster.containers("shop", "side")] == ["side:3"]
+
+    run(script)
+
+
+def test_the_undo_of_named_volumes_returns_only_their_data_after_a_migration():
+    def file(side):
+        return forge("app:1", side={"image": side, "volumes": ["shared:/shared"]})
+
+    async def script(cluster):
+        await cluster.deploy("shop", file("side:1"))
+        cluster.write(b"old")
+        await cluster.deploy("shop", file("side:2"))
+        cluster.write(b"present")
+        output = await cluster.cli("stack rollback --data --to 1 shop shop_data")
+        undo = re.search("the present: (.*)", output)[1]
+        await cluster.cli(f"{undo} --plan")
+        await cluster.deploy("shop", file("side:3"))
+        await cluster.cli(re.search("alone with '(.*)'", await cluster.cli(undo, code=1))[1])
+        assert cluster.content("shop") == {"data": b"present", "shared": b"present"}
         assert [one.image for _, one in cluster.containers("shop", "side")] == ["side:3"]
 
     run(script)

@@ -87,7 +87,7 @@ def test_an_undo_of_the_return_that_gives_other_rows_is_found():
     assert violation.rule == "exact-rows"
 
 
-def test_the_undo_of_a_service_restore_gives_its_rows_by_name_after_a_later_job():
+def test_the_undo_of_a_service_restore_gives_only_its_rows_after_a_later_job():
     scenario = ReleaseAfterRestore(has_release=True)
     violation, [undo] = run(scenario=scenario)
     assert violation is None
@@ -96,7 +96,7 @@ def test_the_undo_of_a_service_restore_gives_its_rows_by_name_after_a_later_job(
 
 
 @pytest.mark.full
-def test_an_undo_of_a_service_restore_that_needs_names_without_a_later_job_is_found():
+def test_an_undo_of_a_service_restore_that_is_refused_without_a_later_job_is_found():
     patch = (data, "has_changed_other_data", lambda *_: True)
     violation, _ = run([patch], ReleaseAfterRestore(has_release=False))
     assert violation.rule == "way-back"

@@ -54,8 +54,15 @@ def code_of(state: ClusterState, stack: str, moment: Moment) -> tuple[ClusterSta
         if not (pruned := {spec.name for spec in pushed if spec.pushed_image not in state.images}):
             return state, release
         problem = f"the image that {listed(pruned)} had in release {release.number} was pruned"
-    command = return_command(stack, moment.id or "ID", ("--to", str(present)))
-    raise FailedPrecondition(
+    raise _only_data(state, stack, moment, problem)
+
+
+def _only_data(
+    state: ClusterState, stack: str, moment: Moment, problem: str, named: Collection[str] = ()
+) -> FailedPrecondition:
+    """Return the error for a snapshot whose code cannot return."""
+    command = return_command(stack, moment.id or "ID", (*named, "--to", str(present_number(state, stack))))
+    return FailedPrecondition(
         f"{problem}, so nothing was changed. If the present code can read the data of that time, return the "
         f"data alone with '{command}'"
     )
@@ -99,7 +106,7 @@ def choose_volumes(
         raise InvalidArgument(_with_advice(moment, text))
     present = coverage.of_stack(state, stack, entries.keys())
     present |= {key: dataclasses.replace(present[key], has_project=True) for key in checkouts}
-    is_undo = _undoes_a_return(state, stack, moment)
+    is_undo = bool(_undone_return(moment))
     reason = coverage.obstacle(state, present, entries.keys(), moment.taken_at, is_undo=is_undo)
     if reason and not named:
         text = (
@@ -128,16 +135,27 @@ def choose_volumes(
     return choice
 
 
-def _undoes_a_return(state: ClusterState, stack: str, moment: Moment) -> bool:
-    """Return whether the snapshot has what a return replaced, and that return's code fits the other data.
-
-    One that names no stack has only some of the data. A later release may have changed the rest.
-    """
+def _undone_return(moment: Moment) -> int:
+    """Return the number of the release whose replaced data the snapshot has, or 0."""
     scope = moment.manifest.scope
-    if scope is None or scope.reason != "replaced" or not scope.release:
-        return False
+    return scope.release if scope and scope.reason == "replaced" else 0
+
+
+def check_code_fits(state: ClusterState, stack: str, moment: Moment, named: Collection[str]) -> None:
+    """Refuse to undo the return of some of the data once a later release may have changed the rest.
+
+    The whole stack would get its earlier code. Raises FailedPrecondition.
+    """
+    number = _undone_return(moment)
+    if not number or (moment.manifest.scope and moment.manifest.scope.stack):
+        return
     names = {name for name, _ in moment.entries}
-    return bool(scope.stack) or not data.has_changed_other_data(state, stack, scope.release, names)
+    has_changed = data.has_changed_other_data(state, stack, number, names)
+    if has_changed and not coverage.is_whole(state, stack, moment.entries.keys()):
+        problem = (
+            f"the snapshot has only {listed(names)}, and a later release may have migrated the other data"
+        )
+        raise _only_data(state, stack, moment, problem, named)
 
 
 def restores_of(state: ClusterState, entries: Entries) -> list[VolumeRestore]:
