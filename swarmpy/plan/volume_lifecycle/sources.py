@@ -206,18 +206,19 @@ def idle_warning(state: ClusterState, restored: Volume) -> str:
     )
 
 
-def check_still_up(before: ClusterState, state: ClusterState, command: RestoreVolumes) -> None:
-    """Refuse to treat a node as lost that was up when the request began. Raises FailedPrecondition.
+def in_place(state: ClusterState, command: RestoreVolumes) -> RestoreVolumes:
+    """Return the command with its own node as the target, if that is up. Raises FailedPrecondition.
 
-    Its tasks may still run, and their other volumes would go back too, which the user has not asked for.
+    Admission refuses such a command if the node has gone down since, instead of treating it as lost.
     """
-    was_up = is_reachable(before.nodes.get(command.node_id))
-    if was_up and not is_reachable(state.nodes.get(command.node_id)):
+    if not is_reachable(state.nodes.get(command.node_id)):
+        return command
+    if command.target not in ("", command.node_id):
         raise FailedPrecondition(
-            f"node {node_name(before, command.node_id)} has just gone down, and may still run its tasks. "
-            "Nothing was changed. Try again when it is back. If it is lost, repeat the command now: that "
-            "restores all volumes of those tasks on another node"
+            f"volume {next(iter(command.restores))} is on node {node_name(state, command.node_id)}, which is "
+            "up: restore it there and use 'swarmpy volume move', or restore a second copy with --as NAME"
         )
+    return replace(command, target=command.node_id)
 
 
 def with_remainder(state: ClusterState, manifest: Manifest, command: RestoreVolumes) -> list[RestoreVolumes]:

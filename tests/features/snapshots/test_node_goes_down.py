@@ -1,5 +1,7 @@
 """A restore that began beside a running node does not become that of a lost node. The real CLI."""
 
+import pytest
+
 from swarmpy.features.snapshots.api.choice import Chooser
 from swarmpy.plan.nodes.status import is_reachable
 from tests.features.clones.scripted import run
@@ -8,8 +10,9 @@ WEB = {"image": "app:1", "volumes": ["uploads:/uploads", "index:/index"]}
 FILE = {"services": {"web": WEB}, "volumes": {"uploads": None, "index": None}}
 
 
-def test_a_restore_is_refused_if_its_node_goes_down_while_the_snapshot_is_looked_up(monkeypatch):
-    manifest = Chooser.manifest
+@pytest.mark.parametrize("step", ["manifest", "check_exact"], ids=["first step", "last step"])
+def test_a_restore_is_refused_if_its_node_goes_down_while_the_snapshot_is_looked_up(monkeypatch, step):
+    original = getattr(Chooser, step)
 
     async def script(cluster):
         await cluster.cli("node update --availability pause m1")
@@ -21,15 +24,15 @@ def test_a_restore_is_refused_if_its_node_goes_down_while_the_snapshot_is_looked
         [(home, _)] = cluster.containers("shop", "web")
         node_id = cluster.state.volumes_named("shop_uploads")[0].node_id
 
-        async def slow_manifest(chooser):
+        async def slow_step(*args):
             home.auto_restart = False
             home.kill(power=True)
             await cluster.until(lambda: not is_reachable(cluster.state.nodes[node_id]))
-            return await manifest(chooser)
+            return await original(*args)
 
         command = "snapshot restore --overwrite shop_uploads"
         with monkeypatch.context() as patch:
-            patch.setattr(Chooser, "manifest", slow_manifest)
+            patch.setattr(Chooser, step, slow_step)
             assert "node w1 has just gone down" in await cluster.cli(command, code=1)
         assert cluster.content("shop") == {"uploads": b"present", "index": b"present"}
         assert not list(cluster.state.restoring_volumes())

@@ -154,7 +154,7 @@ class RestoresApi:
                 overwrite=overwrite,
                 found_on=[copy.node.id for copy in existing.copies],
             )
-            sources.check_still_up(before, state, command)
+            command = sources.in_place(before, command)
             commands = sources.with_remainder(state, manifest, command) if new_name == name else [command]
             await chooser.check_exact(manifest, commands)
             if body.strict_flag(request, "no-snapshot"):

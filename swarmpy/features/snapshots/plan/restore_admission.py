@@ -20,6 +20,7 @@ from swarmpy.plan.admission.volume.commands import require_hold
 from swarmpy.plan.admission.volume.moves import MAX_TEXT
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volume_lifecycle.sources import in_place
 from swarmpy.plan.volumes import binds, folders, replicas
 from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
 from swarmpy.plan.volumes.mounts import is_local, is_moving, mounts_volume, new_volume, user_of
@@ -73,16 +74,15 @@ def request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Chan
         if is_reachable(state.nodes.get(command.node_id)):
             replicas.check_import(state, name, command.node_id)
         group.append(replace(volume, restore=replace(restore, requested=True, phase="queued")))
-    target = command.target
+    target = in_place(state, command).target
     targets = restore_planner.Targets(state)
-    if is_reachable(state.nodes.get(command.node_id)):
-        if target not in ("", command.node_id):
+    if target and not is_reachable(state.nodes.get(command.node_id)):
+        if target == command.node_id:
             raise FailedPrecondition(
-                f"volume {group[0].name} is on node {group[0].node_name}, which is up: restore it there and "
-                "use 'swarmpy volume move', or restore a second copy with --as NAME"
+                f"node {group[0].node_name} has just gone down, and may still run its tasks. Nothing was "
+                "changed. Try again when it is back. If it is lost, repeat the command now: that restores "
+                "all volumes of those tasks on another node"
             )
-        target = command.node_id
-    elif target:
         node = require_node(state, target)
         overwrite = restore_of(group[0]).overwrite
         obstacle = targets.obstacle(group, node, overwrite=overwrite) if is_reachable(node) else "it is down"
