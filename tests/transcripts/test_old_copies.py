@@ -151,6 +151,35 @@ def test_source_of_a_move_is_replaced_without_a_snapshot_while_its_data_lives_on
     run(tmp_path, script, workers=2)
 
 
+@pytest.mark.parametrize("how", ["move", "failover"])
+def test_replaced_data_that_stays_on_its_node_returns_after_the_volume_has_left(tmp_path, how):
+    async def script(terminal):
+        site = Site(terminal)
+        await site.deploy("--volume-affinity preferred" if how == "failover" else "")
+        await site.type("swarmpy snapshot configure --disable")
+        site.disk("w2")["data"] = UNIQUE
+        (tmp_path / "data.tar").write_bytes(b"current\n")
+        said = await site.type("swarmpy volume import --overwrite --stop data data.tar")
+        undo = re.search("earlier data back: (.*)", said)[1]
+        if how == "move":
+            await site.type("swarmpy volume move data --to w1")
+            assert "the only copy of snapshot" in await site.type("swarmpy volume rm --node w2 data", 1)
+        else:
+            await site.lose("w2")
+            await site.wait_until_on("w1")
+            await site.bring_back("w2")
+        site.disk("w1")["data"] = b"later\n"
+        await site.type(re.search("run '(.*?)'", await site.type(undo, 1))[1])
+        await site.wait_until_on("w2")
+        said = await site.type(undo)
+        assert site.disk("w2")["data"] == UNIQUE
+        if how == "move":
+            await site.type(re.search("earlier data back: (.*)", said)[1])
+        assert site.disk("w2" if how == "move" else "w1")["data"] == b"later\n"
+
+    run(tmp_path, script, workers=2)
+
+
 def test_old_copy_is_no_restore_point_of_its_stack(tmp_path):
     async def script(terminal):
         site = Site(terminal)

@@ -23,6 +23,7 @@ from swarmpy.model.errors import (
     NotFound,
     Unavailable,
 )
+from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
@@ -307,6 +308,12 @@ def _check_not_needed(state: ClusterState, name: str, node: Node, forced: str) -
             f"volume {name} on node {node.hostname} holds the data of service {', '.join(services)}: remove "
             f"the service or its mount first, or use {forced} to delete that data"
         )
+    for run in state.snapshots:
+        if (name, node.id) in run.local_keys and is_superseded(state, state.volume_on(name, node.id)):
+            raise FailedPrecondition(
+                f"volume {name} on node {node.hostname} has the only copy of snapshot "
+                f"{run.id[:SHORT_ID_LENGTH]}: wait until that is stored or expires, or use {forced} to delete both"
+            )
 
 
 def _check_no_data(state: ClusterState, volume: vs.LocalVolume, node: Node) -> None:

@@ -10,8 +10,10 @@ from dataclasses import dataclass
 from swarmpy.model.objects import Checkpoint, Snapshot, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.model.specs import SECOND
+from swarmpy.model.storage import noun_of
 from swarmpy.model.streams.snapshots import ANY_ASIDE, Holds
 from swarmpy.plan.releases import data
+from swarmpy.plan.volumes.copies import is_superseded
 from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
@@ -104,7 +106,28 @@ def replaced(state: ClusterState, number: int) -> set[Key]:
 
 def _users(state: ClusterState, name: str, node_id: str) -> tuple[VolumeUser, ...]:
     record = record_of(state, name, node_id)
-    return record.users if record else ()
+    return (record.users or record.left_by) if record else ()
+
+
+def only_in_place(state: ClusterState, entry: SavedVolume) -> str:
+    """Say how to restore an entry that is only a local copy, which replaces only its own volume."""
+    name, node = entry.name, entry.node_name
+    text = f"the snapshot of {noun_of(name)} {name} is not stored, and is only on node {node}"
+    own = state.volume_on(name, entry.node_id)
+    others = (one for one in state.volumes_named(name) if one.users and one.node_id != entry.node_id)
+    holder = None if own and own.users else next(others, None)
+    if entry.node_id not in state.nodes:
+        return f"{text}, which has left the cluster: choose another from 'swarmpy snapshot ls'"
+    if holder is None:
+        return f"{text}, so it can replace only the data there: see 'swarmpy status' for the cause"
+    command = f"swarmpy volume move --node {holder.node_name} --to {node} {name}"
+    if own is not None and not is_superseded(state, own):
+        # A move may rename such an old copy, which deletes its local copies.
+        command = f"swarmpy volume use --node {node} {name}"
+    return (
+        f"{text}, which the volume has left. Nothing was changed. While that node is up and active, run "
+        f"'{command}', and then repeat this command"
+    )
 
 
 def manifest_of(state: ClusterState, run: Snapshot) -> Manifest:

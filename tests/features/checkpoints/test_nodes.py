@@ -268,6 +268,22 @@ def test_a_volumes_restore_keeps_what_it_replaces_with_snapshots_turned_off():
     run(script)
 
 
+def test_the_undo_of_a_restore_that_is_not_stored_works_once_the_volume_has_moved_back():
+    async def script(cluster):
+        await cluster.cli("snapshot configure --disable")
+        await cluster.deploy("shop", forge("app:1"))
+        await migrate(cluster, partial(cluster.deploy, "shop", forge("app:2")))
+        quiet(cluster)
+        undo = re.search("the present: (.*)", await cluster.cli("service restore shop_web"))[1]
+        [home] = cluster.state.volumes_named("shop_data")
+        await cluster.cli(f"volume move shop_data --to {'w1' if home.node_name == 'm1' else 'm1'}")
+        await cluster.cli(re.search("run '(.*?)'", await cluster.cli(undo, code=1))[1])
+        await cluster.cli(undo)
+        assert cluster.sim.machines[home.node_name].volumes.content["shop_data"] == b"new"
+
+    run(script)
+
+
 def test_a_restore_after_a_service_rollback_does_not_bring_the_new_image_back():
     def file(image):
         return forge(image, "shared:/shared", side={"image": "side:1", "volumes": ["shared:/shared"]})

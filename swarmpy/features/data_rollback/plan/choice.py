@@ -17,7 +17,7 @@ from swarmpy.model.storage import noun_of
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.orchestrator.slots import service_slots
-from swarmpy.plan.releases import data, history, specs
+from swarmpy.plan.releases import data, history, local_copies, specs
 from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.saved import Key, return_command, short_time
@@ -165,10 +165,7 @@ def restores_of(state: ClusterState, entries: Entries) -> list[VolumeRestore]:
         _check_node(state, name, node_id)
         _check_writers(state, name, node_id)
         if entry.copy and node_id != entry.node_id:
-            raise FailedPrecondition(
-                f"volume {name} has moved, and its snapshot is only on node {entry.node_name}: see "
-                "'swarmpy status' for why it is not stored"
-            )
+            raise FailedPrecondition(local_copies.only_in_place(state, entry))
         restores.append(replace(sources.restore_from(entry, ""), name=name, target=node_id))
     return restores
 

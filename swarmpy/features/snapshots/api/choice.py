@@ -77,11 +77,9 @@ class Chooser:
         own = {(one.name, one.node_id) for one in manifest.volumes}
         targets = {(name, one.target or one.node_id) for one in commands for name in one.restores}
         is_in_place = targets <= own and any(name == self._wanted.name for name, _ in targets)
-        if any(one.copy for one in manifest.volumes) and not is_in_place:
-            raise FailedPrecondition(
-                f"snapshot {manifest.id[:SHORT_ID_LENGTH]} is not stored yet, so it can replace only the "
-                "volume that it was taken of, on the same node: see 'swarmpy status' for the cause"
-            )
+        for entry in manifest.volumes:
+            if entry.copy and entry.name == self._wanted.name and not is_in_place:
+                raise FailedPrecondition(local_copies.only_in_place(self._state, entry))
         restored = {restore.snapshot for command in commands for restore in command.restores.values()}
         for entry in (one for one in manifest.volumes if one.restic_id in restored):
             if choice.is_inexact(self._wanted, manifest, entry):
