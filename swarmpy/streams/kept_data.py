@@ -240,8 +240,7 @@ def ways_back_since(
             yield copies.stored_note(state, key, snapshot_id)
         else:
             yield from way_back(state, snapshot_id, [key])
-    for volume in state.volumes:
-        name = volume.name.rpartition(copies.KEPT_INFIX)[0]
+    for name, volume in copies.renamed(state):
         if name in names and volume.id not in before.volumes:
             yield copies.renamed_note(name, volume.node_name, volume.name)
 

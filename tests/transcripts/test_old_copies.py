@@ -141,6 +141,23 @@ def test_drain_replaces_the_copy_of_a_move_whose_target_was_lost(tmp_path):
     run(tmp_path, script, workers=2)
 
 
+def test_status_lists_the_old_copy_that_a_drain_has_renamed_until_its_command_removes_it(tmp_path):
+    async def script(terminal):
+        site = Site(terminal)
+        await site.leave_w2("failover")
+        await site.type("swarmpy snapshot configure --disable")
+        await site.set("w1", "drain")
+        await site.wait_until_on("w2")
+        said = " ".join((await site.type("swarmpy status", None)).split())
+        found = re.search(r"Old copy kept .*?'(swarmpy volume rm .*? (data-old-\S+))'", said)
+        assert site.disk("w2")[found[2]] == UNIQUE
+        await site.type(found[1])
+        assert site.disk("w2") == {"data": b"current\n"}
+        assert "Old copy kept" not in await site.type("swarmpy status", None)
+
+    run(tmp_path, script, workers=2)
+
+
 def test_source_of_a_move_is_replaced_without_a_snapshot_while_its_data_lives_on(tmp_path):
     async def script(terminal):
         site = Site(terminal)

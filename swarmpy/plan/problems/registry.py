@@ -31,6 +31,7 @@ PROBLEMS: tuple[Source, ...] = (
     traffic.error_problems,
     certificates.identity_problems,
     volumes.left_volume_problems,
+    volumes.renamed_copies,
     volumes.failing_moves,
     volumes.foreign_writers,
     volumes.unmounted_databases,

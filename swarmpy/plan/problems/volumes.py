@@ -11,7 +11,7 @@ from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
 from swarmpy.plan.problems.risks import of_service
 from swarmpy.plan.volume_lifecycle import unmounted
-from swarmpy.plan.volumes import foreign, scratch
+from swarmpy.plan.volumes import copies, foreign, scratch
 from swarmpy.plan.volumes.kept import kept_volumes
 from swarmpy.plan.volumes.mounts import node_name
 
@@ -40,6 +40,22 @@ def left_volume_problems(facts: Facts) -> Iterator[Problem]:
             stack=service.view.labels.get(NAMESPACE_LABEL, ""),
             occurred_at=volume.updated_at,
         )
+
+
+def renamed_copies(facts: Facts) -> Iterator[Problem]:
+    """Yield a note for each old copy that is kept under another name. Nothing else ever removes it."""
+    for name, volume in copies.renamed(facts.state):
+        if volume.node_id in facts.state.nodes:
+            yield Problem(
+                kind="volume-old",
+                subject=volume.id,
+                name=f"volume {volume.name}",
+                severity="note",
+                label="Old copy kept",
+                detail=f"it is the old copy of {name} on node {volume.node_name}, and is in no snapshot",
+                fix=f"once you no longer need it, run '{copies.removal_command(volume.name, volume.node_name)}'",
+                link="volumes",
+            )
 
 
 def failing_moves(facts: Facts) -> Iterator[Problem]:

@@ -1,6 +1,7 @@
 """The copies of a volume that nodes keep after a slot has gone elsewhere, and what replacing one loses."""
 
-from collections.abc import Collection, Sequence
+import re
+from collections.abc import Collection, Iterator, Sequence
 from datetime import UTC, datetime
 
 from swarmpy.model.objects import Volume, VolumeUser
@@ -11,7 +12,7 @@ from swarmpy.plan.volumes.mounts import is_local, new_volume, node_name
 from swarmpy.plan.volumes.saved import Key, restore_command, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
-KEPT_INFIX = "-old-"
+_KEPT = re.compile(r"(.+)-old-[0-9]{8}-[0-9]{6}")
 """An old copy that no snapshot has is kept as the volume NAME-old-TIME."""
 
 
@@ -75,7 +76,19 @@ def occupied_message(node: str, names: Sequence[str], *, draining: bool) -> str:
 
 def kept_name(name: str, at: int) -> str:
     """Return the name under which an old copy is kept from the time `at` (ns)."""
-    return f"{name}{KEPT_INFIX}{datetime.fromtimestamp(at // SECOND, UTC):%Y%m%d-%H%M%S}"
+    return f"{name}-old-{datetime.fromtimestamp(at // SECOND, UTC):%Y%m%d-%H%M%S}"
+
+
+def renamed(state: ClusterState) -> Iterator[tuple[str, Volume]]:
+    """Yield the old copies that are kept under another name and unused, each after its former name."""
+    for volume in state.volumes:
+        if not volume.users and (found := _KEPT.fullmatch(volume.name)):
+            yield found[1], volume
+
+
+def removal_command(name: str, node: str) -> str:
+    """Return the command that removes a renamed old copy."""
+    return f"swarmpy volume rm --force --node {node} {name}"
 
 
 def stored_note(state: ClusterState, key: Key, snapshot_id: str) -> str:
@@ -87,4 +100,5 @@ def stored_note(state: ClusterState, key: Key, snapshot_id: str) -> str:
 
 def renamed_note(name: str, node: str, new_name: str) -> str:
     """Say where an old copy is that no snapshot has."""
-    return f"The old copy of {name} on node {node} is now the volume {new_name} until you remove it"
+    command = removal_command(new_name, node)
+    return f"The old copy of {name} on node {node} is now the volume {new_name} until you run: {command}"

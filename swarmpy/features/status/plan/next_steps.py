@@ -73,6 +73,7 @@ STEPS = {
     "volume-growth": Step("swarmpy system df", admin=True),
     "volume-conversion": _VOLUMES,
     "volume-left": _VOLUMES,
+    "volume-old": _VOLUMES,
     "volume-move": _VOLUMES,
     "volume-writer": _VOLUMES,
     "volume-none": Step("swarmpy service inspect --pretty {service}"),
