@@ -177,6 +177,7 @@ class DataRollbackApi:
         output = Output(request, EVENTS)
         async with output.reporting():
             service = find_service(await self._context.control().read_state(), request.match_info["id"])
+            before = await self._context.unfiltered_control().read_state()
             skips = body.strict_flag(request, "no-snapshot")
             key, chosen = await self.start_restore(service.id, self._context.request_id(request), skips)
             await audit(request, service=service.name)
@@ -187,6 +188,9 @@ class DataRollbackApi:
             await output.emit({"message": f"Stopping service {service.name} to put its data back"})
             for line in await self._outcome(key):
                 await output.emit({"message": line})
+            state = await self._context.unfiltered_control().read_state()
+            for note in variables.service_notes(before, state, history.stack_of(service)):
+                await output.emit({"warning": note})
         return output.response
 
     async def start_restore(self, service_id: str, request_id: str, skips: bool) -> tuple[str, Choice]:

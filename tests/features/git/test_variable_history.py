@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.data_rollback.plan import services
 from swarmpy.features.data_rollback.plan.choice import saved_values
 from swarmpy.features.git.plan import status, variables
 from swarmpy.features.stacks.api.releases import summary
@@ -29,8 +30,10 @@ BAD = "bad-value"
 class Shop(Releases):
     """Its one service gets all that is stored, and crashes if that includes BAD."""
 
-    def __init__(self, **values):
+    def __init__(self, others=None, **values):
+        """`others` has further services, each with the names of the variables that only it gets, if any."""
         super().__init__()
+        self.others = others or {}
         self.put(Put(replace(self.state.cluster, feature_level=FEATURE_LEVEL)))
         settings = FollowSettings(branch="main", variables=values)
         self.submit(c.FollowStack(stack="s", repository=REPOSITORY, settings=settings))
@@ -61,13 +64,16 @@ class Shop(Releases):
 
     def build(self):
         build = status.last_build(self.state, "s")
-        container = {
-            "Image": f"app:{build.commit}{'crash' if BAD in self.stored.values() else ''}",
-            "CapabilityDrop": ["CAP_NET_RAW"],
-            "Env": [f"{name}={value}" for name, value in self.stored.items()],
-        }
-        web = service("s_web", 1, TaskTemplate={"ContainerSpec": container})
-        planned = steps.encode(steps.from_plan(self.steps(Stack("s", services=(web,)))))
+        common = self.stored.keys() - set().union(*self.others.values())
+        members = []
+        for member, own in ({"s_web": ()} | self.others).items():
+            container = {
+                "Image": f"app:{build.commit}{'crash' if BAD in self.stored.values() else ''}",
+                "CapabilityDrop": ["CAP_NET_RAW"],
+                "Env": [f"{name}={value}" for name, value in self.stored.items() if name in (own or common)],
+            }
+            members.append(service(member, 1, TaskTemplate={"ContainerSpec": container}))
+        planned = steps.encode(steps.from_plan(self.steps(Stack("s", services=tuple(members)))))
         release = Release(id=build.id, stack="s", source="deploy", author="Committer (git)", atomic=True)
         release = replace(release, commit=build.commit, steps=planned)
         self.submit(c.UpdateBuild(id=build.id, outcome="deployed", release=release))
@@ -78,6 +84,11 @@ class Shop(Releases):
         self.submit(c.ChangeVariables(stack="s", **fields), ALICE)
         if fields.get("deploy", True):
             self.build()
+
+    def roll_back_service(self, name):
+        result = self.change((self.state.service_named(name).spec, ""), rollback="previous")
+        self.settle()
+        return " ".join(result.warnings)
 
     def problems(self):
         return list(variables.failure_problems(Facts(self.now, self.now, self.state, None, frozenset(), {})))
@@ -94,6 +105,45 @@ def test_a_rollback_returns_the_value_and_its_undo_the_newer_one():
     h.roll_back()
     h.store(values={"B": "new"})
     assert h.in_use == {"A": "old", "B": "new"}
+
+
+def test_a_services_rollback_returns_its_values_and_no_later_one_of_another_service():
+    h = Shop({"s_db": ("PASSWORD",)}, A="old", B="old", PASSWORD="old")
+    h.store(values={"A": "new"})
+    h.store(values={"PASSWORD": "new"})
+    for expected in ("old", "new", "old"):
+        assert "stored variables that go back too: A" in h.roll_back_service("s_web")
+        assert (h.stored, h.problems()) == ({"A": expected, "B": "old", "PASSWORD": "new"}, [])
+    h.store(values={"B": "new"})
+    assert h.in_use == {"A": "old", "B": "new"}
+
+
+@pytest.mark.parametrize("cure", ["service", "stack"])
+def test_a_value_that_another_service_still_has_stays_stored_as_a_failed_one(cure):
+    h = Shop({"s_worker": ()}, A="old")
+    h.store(values={"A": "new"})
+    assert "other services still run with the change of A" in h.roll_back_service("s_web")
+    assert (h.stored, len(h.problems())) == ({"A": "new"}, 1)
+    if cure == "service":
+        h.roll_back_service("s_worker")
+    else:
+        h.roll_back(h.releases[-1].number)
+    assert (h.stored, h.problems()) == ({"A": "old"}, [])
+
+
+def test_a_services_restore_returns_its_values_and_its_undo_the_newer_ones():
+    h = Shop(A="old")
+    web = h.state.service_named("s_web")
+    h.store(values={"A": "new"}, deploy=False)
+    h.push()
+    data = ReleaseData(volumes=(), skips_snapshot=True)
+    update = services.update_to(h.state, h.state.service_named("s_web"), web.spec)
+    h.submit(c.StartRelease(release=services.release_for(web, "restore", update, data)), ALICE)
+    h.submit(c.AdvanceData(id="restore", data=replace(data, phase="done")))
+    h.settle()
+    assert h.stored == h.in_use == {"A": "old"}
+    h.roll_back(2)
+    assert h.stored == h.in_use == {"A": "new"}
 
 
 def test_the_history_names_the_user_and_the_variable_and_no_value():

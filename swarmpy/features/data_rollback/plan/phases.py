@@ -85,6 +85,9 @@ def _advance(
         release, changes = variables.roll_back(ledger.state, release, by_hand=True)
         ledger.apply(changes)
         execution.apply_steps(ledger, replace(release, applied_at=now), admit, at_least=0)
+        if release.returns_one_service:
+            [step] = steps.decode(release.steps)
+            ledger.apply(variables.roll_back_service(ledger.state, release.stack, step.service_name))
     else:
         ledger.put(release)
     if command.data.phase == "stopping":

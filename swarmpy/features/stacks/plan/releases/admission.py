@@ -52,7 +52,14 @@ def with_record(
     ledger = Ledger(now, state)
     if isinstance(command, c.RemoveService):
         recording.cancel_steps(ledger, state.services[command.service])
-    return [*ledger.changes, *recording.record(now, ledger.state, changes, caller)], result
+    changes = [*ledger.changes, *recording.record(now, ledger.state, changes, caller)]
+    if isinstance(command, c.UpdateService) and command.rollback == "previous":
+        service = state.services[command.service]
+        stack = history.stack_of(service)
+        changes += variables.roll_back_service(state.with_changes(changes, at=now), stack, service.name)
+        notes = variables.service_notes(state, state.with_changes(changes, at=now), stack)
+        result = replace(result, warnings=(*result.warnings, *notes))
+    return changes, result
 
 
 COMMANDS = (

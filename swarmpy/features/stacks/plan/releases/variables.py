@@ -4,12 +4,13 @@
 has what the latest release runs with, where another value is stored.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
 from swarmpy.model.objects import EnvSettings, Follow, FollowSettings, Release, StoredValue, Undeployed
-from swarmpy.plan.releases import history
+from swarmpy.model.specs import service_view
+from swarmpy.plan.releases import history, specs
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -134,3 +135,56 @@ def roll_back(state: ClusterState, release: Release, *, by_hand: bool) -> tuple[
     after = _rolled_back(state, follow, release.restores, saved, by_hand=by_hand)
     release = replace(release, earlier_values=_differing(_running(follow), _running(after)))
     return release, [Put(after, "variables rolled back")] if after != follow else []
+
+
+def roll_back_service(state: ClusterState, stack: str, name: str) -> list[Put]:
+    """Return the changes that follow when a person has taken one service back, in the latest release.
+
+    The values that the undone releases changed go back too. While another service still has them, they stay
+    stored as failed ones, as after an automatic rollback.
+    """
+    follow = state.follows.get(stack)
+    latest = history.latest(state, stack)
+    if follow is None or follow.settings is None or latest is None or latest.steps:
+        return []
+    if (target := _returned_to(state, latest, name)) is None:
+        return []
+    changes = first_changes(state, stack, target.number).values()
+    undone = [(value, release) for value, release in changes if name in release.changed]
+    if not undone:
+        return []
+    old, new = history.specs_of(state, target), history.specs_of(state, latest)
+    others = {one for _, release in undone for one in release.changed if one in old and one in new} - {name}
+    servers = (one for one in others if not service_view(specs.text_of(new[one])).is_job)
+    is_whole = all(old[one].container == new[one].container for one in servers)
+    after = _rolled_back(state, follow, latest.number, (value for value, _ in undone), by_hand=is_whole)
+    earlier = _by_key([*_differing(_running(follow), _running(after)), *latest.earlier_values])
+    release = replace(latest, earlier_values=tuple(earlier.values()))
+    return [Put(one, "variables rolled back") for one in (after, release)]
+
+
+def _returned_to(state: ClusterState, latest: Release, name: str) -> Release | None:
+    """Return the last earlier release with the service's present spec, or else with its container."""
+    present = history.specs_of(state, latest).get(name)
+    if present is None or name not in latest.changed:
+        return None
+    versions = history.versions_of(state, latest.stack, name)[:-1]
+    same = [one for one, spec in versions if spec.id == present.id]
+    alike = [one for one, spec in versions if spec.container == present.container]
+    return next(reversed(same or alike), None)
+
+
+def service_notes(before: ClusterState, state: ClusterState, stack: str) -> Iterator[str]:
+    """Say what `roll_back_service` has done between two states. No text has a value."""
+    old, new = before.follows.get(stack), state.follows.get(stack)
+    if old is None or new is None:
+        return
+    if returned := _differing(_stored(old), _stored(new)):
+        yield f"stored variables that go back too: {', '.join(one.label for one in returned)}"
+    if failed := [
+        one.running.label for one in new.undeployed if one.has_failed and one not in old.undeployed
+    ]:
+        yield (
+            f"other services still run with the change of {', '.join(failed)}, so it stays stored, and the "
+            f"next deployment uses it: roll those back too, or see 'swarmpy status {stack}'"
+        )
