@@ -2,6 +2,7 @@
 
 import json
 import re
+import tarfile
 
 import pytest
 
@@ -157,3 +158,27 @@ def test_renewal_that_is_interrupted_halfway_is_finished_and_can_be_undone(tmp_p
         say(cluster, *command.split())
         wait_until_on(cluster, "blog_web", "m1")
         assert shell(cluster, "blog_web", "cat /html/core /plugins/shop") == "a\nb\n"
+
+
+@pytest.mark.timeout(600)
+def test_replaced_data_that_stays_on_its_node_returns_once_the_volume_has_moved_back(tmp_path):
+    with new_lab("kept", workers=1) as cluster:
+        say(cluster, "snapshot", "configure", "--disable")
+        set_node(cluster, "w1", "pause")
+        cluster.create("db", *FAST, "--mount", "source=data,target=/data")
+        wait_until_on(cluster, "db", "m1")
+        set_node(cluster, "w1", "active")
+        shell(cluster, "db", "echo replaced >/data/file")
+        (tmp_path / "file").write_text("imported\n")
+        with tarfile.open(tmp_path / "data.tar", "w") as archive:
+            archive.add(tmp_path / "file", "file")
+        said = say(cluster, "volume", "import", "--overwrite", "--stop", "data", str(tmp_path / "data.tar"))
+        undo = re.search("earlier data back: swarmpy (.*)", said)[1].split()
+        wait_until_on(cluster, "db", "m1")
+        say(cluster, "volume", "move", "data", "--to", "w1")
+
+        say(cluster, *re.search("run 'swarmpy (.*?)'", say(cluster, *undo, check=False))[1].split())
+        wait_until_on(cluster, "db", "m1")
+        assert shell(cluster, "db", "cat /data/file") == "imported\n"
+        say(cluster, *undo)
+        assert shell(cluster, "db", "cat /data/file") == "replaced\n"

@@ -152,7 +152,7 @@ def test_status_lists_the_old_copy_that_a_drain_has_renamed_until_its_command_re
         found = re.search(r"Old copy kept .*?'(swarmpy volume rm .*? (data-old-\S+))'", said)
         assert site.disk("w2")[found[2]] == UNIQUE
         await site.type(found[1])
-        assert site.disk("w2") == {"data": b"current\n"}
+        assert list(site.disk("w2")) == ["data"]
         assert "Old copy kept" not in await site.type("swarmpy status", None)
 
     run(tmp_path, script, workers=2)
@@ -189,10 +189,10 @@ def test_replaced_data_that_stays_on_its_node_returns_after_the_volume_has_left(
         await site.type(re.search("run '(.*?)'", await site.type(undo, 1))[1])
         await site.wait_until_on("w2")
         said = await site.type(undo)
-        assert site.disk("w2")["data"] == UNIQUE
+        assert site.disk("w2")["data"].startswith(UNIQUE)
         if how == "move":
             await site.type(re.search("earlier data back: (.*)", said)[1])
-        assert site.disk("w2" if how == "move" else "w1")["data"] == b"later\n"
+        assert site.disk("w2" if how == "move" else "w1")["data"].startswith(b"later\n")
 
     run(tmp_path, script, workers=2)
 

@@ -312,7 +312,8 @@ def _check_not_needed(state: ClusterState, name: str, node: Node, forced: str) -
         if (name, node.id) in run.local_keys and is_superseded(state, state.volume_on(name, node.id)):
             raise FailedPrecondition(
                 f"volume {name} on node {node.hostname} has the only copy of snapshot "
-                f"{run.id[:SHORT_ID_LENGTH]}: wait until that is stored or expires, or use {forced} to delete both"
+                f"{run.id[:SHORT_ID_LENGTH]}: wait until that is stored or expires, or use {forced} "
+                "to delete both"
             )
 
 

@@ -46,6 +46,7 @@ def renamed_copies(facts: Facts) -> Iterator[Problem]:
     """Yield a note for each old copy that is kept under another name. Nothing else ever removes it."""
     for name, volume in copies.renamed(facts.state):
         if volume.node_id in facts.state.nodes:
+            command = copies.removal_command(volume.name, volume.node_name)
             yield Problem(
                 kind="volume-old",
                 subject=volume.id,
@@ -53,7 +54,7 @@ def renamed_copies(facts: Facts) -> Iterator[Problem]:
                 severity="note",
                 label="Old copy kept",
                 detail=f"it is the old copy of {name} on node {volume.node_name}, and is in no snapshot",
-                fix=f"once you no longer need it, run '{copies.removal_command(volume.name, volume.node_name)}'",
+                fix=f"once you no longer need it, run '{command}'",
                 link="volumes",
             )
 

@@ -120,13 +120,14 @@ def only_in_place(state: ClusterState, entry: SavedVolume) -> str:
         return f"{text}, which has left the cluster: choose another from 'swarmpy snapshot ls'"
     if holder is None:
         return f"{text}, so it can replace only the data there: see 'swarmpy status' for the cause"
-    command = f"swarmpy volume move --node {holder.node_name} --to {node} {name}"
+    cure = f"'swarmpy volume move --node {holder.node_name} --to {node} {name}'"
     if own is not None and not is_superseded(state, own):
         # A move may rename such an old copy, which deletes its local copies.
-        command = f"swarmpy volume use --node {node} {name}"
+        cure = f"'swarmpy volume use --node {node} {name}'"
+        cure += f", which leaves the present data on node {holder.node_name}"
     return (
         f"{text}, which the volume has left. Nothing was changed. While that node is up and active, run "
-        f"'{command}', and then repeat this command"
+        f"{cure}, and then repeat this command"
     )
 
 

@@ -166,3 +166,10 @@ def test_on_real_engines(cluster, tmp_path):
     wait_until(
         lambda: cluster.swarmpy(*rows, check=False).stdout == "rows\nrows\n", 60, "the old version is back"
     )
+
+    (tmp_path / "Dockerfile").write_text(f"FROM {WEB_1}\nCMD echo converted >/data/rows; exec serve\n")
+    cluster.swarmpy(*deploy, seconds=120)
+    refusal = cluster.swarmpy("service", "rollback", "major_db", check=False).stderr
+    assert cluster.swarmpy(*rows).stdout == "converted\n"
+    cluster.swarmpy(*re.search("'swarmpy (service update .*?)'", refusal)[1].split(), seconds=120)
+    assert cluster.swarmpy(*rows).stdout == "converted\nrows\n"

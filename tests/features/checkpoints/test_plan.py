@@ -195,7 +195,7 @@ def test_a_failover_ends_the_restore():
     site.put(*replicas.move_record(site.state, "data", site.checkpoint.node_id, other))
     site.submit(stale)
     assert (site.service.update.state, site.checkpoint.phase) == ("paused", "kept")
-    with pytest.raises(FailedPrecondition, match="is only on node .*, which the volume has left"):
+    with pytest.raises(FailedPrecondition, match=r"is only on node .*, which the volume has left"):
         services.from_checkpoint(site.state, site.service)
 
 
