@@ -42,6 +42,30 @@ async def test_the_longest_prefix_of_the_exact_host_wins(site):
         assert (reply.task or reply.status) == outcome, address
 
 
+@root
+async def test_match_decides_which_spellings_a_path_takes(site):
+    own = (
+        *("a.test/admin,match=prefix,strip-path=true", "a.test/Shop,match=any-case,strip-path=true"),
+        *("a.test/hook,match=below", "a.test/shop/in,match=below,match=any-case"),
+        *("*.a.test/x,match=any-case,match=prefix", "b.test,match=prefix,match=below"),
+    )
+    groups = {"t1": ("a.test",), "t2": own, "t3": ("a.test/admin-api", "a.test/SHOP/own")}
+    await site.apply({";".join(f"{one},tls=off" for one in texts): task for task, texts in groups.items()})
+    expected = {
+        "a.test/admin": "t2", "a.test/admin.php": "t2", "a.test/%61dministrator/x": "t2", "a.test/Admin": "t1",
+        "a.test/admin-api/x": "t3", "a.test/admi": "t1", "a.test/shop": "t2", "a.test/sHOP/x": "t2",
+        "a.test//%53HOP;a/x": "t2", "a.test/shops": "t1", "a.test/SHOP/own": "t3", "a.test/SHOP/IN": "t2",
+        "a.test/hook": "t1", "a.test/hook;a": "t1", "a.test/hook/": "t2", "a.test/hook/x": "t2",
+        "y.a.test/Xy": "t2", "y.a.test/y": 404, "b.test/": "t2", "b.tests/": 404,
+    }  # fmt: skip
+    for address, outcome in expected.items():
+        host, _, path = address.partition("/")
+        reply = await site.get(host, f"/{path}")
+        assert (reply.task or reply.status) == outcome, address
+    for path, seen in {"/admin/x": "/x", "/admin.env": "/admin.env", "/SHOP/x": "/x"}.items():
+        assert (await site.get("a.test", path)).seen["path"] == seen
+
+
 @both
 @pytest.mark.parametrize("others", [{}, {"b.test": "t3"}], ids=["servers", "reload"])
 async def test_a_removed_task_gets_no_new_request_and_is_busy_until_its_last_ends(site, others):

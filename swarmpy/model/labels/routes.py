@@ -20,6 +20,9 @@ LABEL = ROUTES_LABEL
 """Service label: routes separated by semicolons or line breaks."""
 AUTO, INTERNAL, OFF, SECRET = "auto", "internal", "off", "secret"
 """Values of `Route.tls`."""
+MATCH = "match"
+PREFIX, ANY_CASE, BELOW = "prefix", "any-case", "below"
+"""Values of `Route.match`."""
 MAX_ROUTES = 2000
 """Routes per service: 1,000 hosts, each with a redirect or a second path."""
 MAX_LIST = 100
@@ -124,6 +127,12 @@ def _switch(text: str) -> bool:
 def _protocol(text: str) -> str:
     if text not in ("http", "https", "h2c"):
         raise ValueError(f"{_quoted(text)} is not valid: use http, https, or h2c for gRPC")
+    return text
+
+
+def _match(text: str) -> str:
+    if text not in (PREFIX, ANY_CASE, BELOW):
+        raise ValueError(f"{_quoted(text)} is not valid: use {PREFIX}, {ANY_CASE}, {BELOW} or {NONE}")
     return text
 
 
@@ -286,6 +295,17 @@ class Route(NamedTuple):
     """Whether tasks get the requests for `.git`, `.env` and `.env.*` directly below `path`."""
     forward_auth: Annotated[ForwardAuth | None, Option(parse_forward_auth, lift=NONE, protects=True)] = None
     """The service that decides on each request."""
+    match: Annotated[tuple[str, ...], Option(_match, lift=NONE, protects=True)] = ()
+    """How `path` matches, if not by whole segments in the same case. It decides which requests a protection
+    applies to, so it is kept like one. No other path inherits it.
+    """
+
+    def covers(self, path: str) -> bool:
+        """Return whether it matches what is below a path."""
+        own = self.path.rstrip("/") + ("" if PREFIX in self.match else "/")
+        if ANY_CASE in self.match:
+            return f"{path}/".lower().startswith(own.lower())
+        return f"{path}/".startswith(own)
 
     @property
     def pages(self) -> tuple[str, ...]:
@@ -300,7 +320,7 @@ class Route(NamedTuple):
     @property
     def is_protected(self) -> bool:
         """Whether some clients are refused."""
-        return any(getattr(self, key.replace("-", "_")) for key in PROTECTIONS)
+        return any(getattr(self, key.replace("-", "_")) for key in PROTECTIONS if key != MATCH)
 
     @property
     def is_private(self) -> bool:
@@ -374,9 +394,8 @@ def best_host(name: str, hosts: Container[str]) -> str:
 def serving(routes: Sequence[Route], wanted: Route) -> Route | None:
     """Return the one of `routes` that gets the requests for the address of `wanted`."""
     host = best_host(wanted.host, {route.host for route in routes})
-    path = wanted.path.rstrip("/") + "/"
-    matching = [one for one in routes if one.host == host and path.startswith(one.path.rstrip("/") + "/")]
-    return max(matching, key=lambda route: len(route.path)) if matching else None
+    matching = (one for one in routes if one.host == host and one.covers(wanted.path))
+    return max(matching, key=lambda route: (len(route.path), route.path == wanted.path), default=None)
 
 
 _OPTIONS: dict[str, Option] = {
@@ -391,7 +410,7 @@ SWITCHES = tuple(key for key, value in _DEFAULTS.items() if isinstance(value, bo
 RESTRICTIONS = {key: option.lift for key, option in sorted(_OPTIONS.items()) if option.lift}
 """The options that a route keeps when a flag gives it again, each with the value that lifts it."""
 PROTECTIONS = tuple(key for key in RESTRICTIONS if _OPTIONS[key].protects)
-"""The restrictions that refuse clients. A stack's route also keeps them when a file omits them."""
+"""The restrictions that refuse clients, and MATCH. A stack's route also keeps them when a file omits them."""
 EDITABLE = (*(key for key, option in _OPTIONS.items() if option.editable), *RESTRICTIONS)
 """The options that, given without any other, change an existing route instead of replacing it."""
 
@@ -469,6 +488,8 @@ def inherit(route: Route, old: Route | None, lifts: Container[str] = ()) -> Rout
     """Return `route` with each restriction of `old` that it neither sets nor `lifts`. `deny` adds up."""
     if old is None:
         return route
+    if old.path != route.path:
+        old = old._replace(match=())
     if "deny" not in lifts:
         route = route._replace(deny=tuple(dict.fromkeys(old.deny + route.deny)))
     names = (key.replace("-", "_") for key in RESTRICTIONS if key not in lifts)

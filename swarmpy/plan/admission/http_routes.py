@@ -40,6 +40,8 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         return
     if not spec.routes or any(route.forward_auth for route in spec.routes):
         require_gate(state, "routes with forward-auth")
+    if any(route.match for route in spec.routes):
+        require_gate(state, "routes with the option match")
     if any(network.target in PREDEFINED for network in spec.task_template.networks):
         raise InvalidArgument(
             "a service on the network host, bridge or none cannot have routes or answer their "

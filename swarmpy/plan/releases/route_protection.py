@@ -148,6 +148,8 @@ def _other_losses(old: Route, new: Route) -> Iterator[str]:
         yield "tls is off"
     elif old.tls != OFF and old.https_redirect and not new.https_redirect:
         yield "https-redirect is off"
+    if old.path == new.path and set(old.match) - set(new.match):
+        yield "match is changed" if new.match else "match is dropped"
     if new.dotfiles and not old.dotfiles:
         yield "dotfiles is on"
     if new.hsts < old.hsts:

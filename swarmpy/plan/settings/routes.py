@@ -6,7 +6,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 from swarmpy.model.labels import routes
-from swarmpy.model.labels.routes import NONE, PROTECTIONS, Route
+from swarmpy.model.labels.routes import MATCH, NONE, PROTECTIONS, Route
 from swarmpy.model.objects import RouteOptions, RouteSetting, StackSettings
 
 NO_SETTING = RouteSetting()
@@ -22,8 +22,14 @@ def options(route: Route) -> RouteOptions:
 
 
 def protections(route: Route) -> RouteOptions:
-    """Return those of the `options` that refuse clients."""
+    """Return those of the `options` that decide who is refused."""
     return {key: values for key, values in options(route).items() if key in PROTECTIONS}
+
+
+def _inherited(found: RouteOptions, source: str, route: Route) -> RouteOptions:
+    """Return what a route gets of the protections of the address `source`."""
+    is_same_path = source.partition("/")[2] == route.path[1:]
+    return {key: values for key, values in found.items() if key != MATCH or is_same_path}
 
 
 def with_options(route: Route, changes: RouteOptions) -> Route:
@@ -78,7 +84,9 @@ class Merge:
         addresses = {item.route.address for item in placed}
         for item in placed:
             address = item.route.address
-            named = kept.get(address, {}) | self.said.get(item.source, {})
+            named = kept.get(address, {}) | _inherited(
+                self.said.get(item.source, {}), item.source, item.route
+            )
             own = protections(item.route) | self._earlier(item, result, addresses) | named
             flags = self._setting(address).options
             result[item.service].append(with_flags(with_options(item.route, own), flags))
@@ -157,21 +165,25 @@ class Merge:
             # A file that protects a path itself may leave one below it open, such as a webhook's.
             exempt = {} if self._setting(route.address).service else self.said.get(parent.address, {})
             flags = self._setting(parent.address).options
-            found = protections(parent)
+            found = _inherited(protections(parent), parent.address, route)
             return {key: found[key] for key in found if key in flags or key not in exempt}
         moved = (one for one in self.running.get(item.service, ()) if one.address not in addresses)
         before = routes.serving(list(self._served.values()), route)
         before = before or next((one for one in moved if one.path == route.path), None)
-        return protections(before) if before and before.address not in addresses else {}
+        if before is None or before.address in addresses:
+            return {}
+        return _inherited(protections(before), before.address, route)
 
     def _keep_closed(self, address: str, kept: RouteOptions, result: dict[str, list[Route]]) -> None:
         """Keep a protected address that the release lacks from falling to a route that admits others."""
         flags = {key: one for key, one in self._setting(address).options.items() if key in PROTECTIONS}
         wanted = with_flags(with_options(routes.parse_route(address), kept), flags)
         parent = routes.serving(_all(result), wanted)
-        if parent is None or parent.redirect or protections(wanted).items() <= protections(parent).items():
+        if parent is None or parent.redirect or not wanted.is_protected:
             return
-        copy = parent._replace(host=wanted.host, path=wanted.path, after="")
+        if protections(wanted).items() <= protections(parent).items():
+            return
+        copy = parent._replace(host=wanted.host, path=wanted.path, after="", match=())
         copy = copy._replace(strip_path=parent.strip_path and parent.path != "/")
         for name in self.written:
             if parent in result[name]:

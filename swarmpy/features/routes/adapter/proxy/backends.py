@@ -16,7 +16,7 @@ from collections.abc import Iterator
 
 from swarmpy.features.routes.adapter.proxy import challenges, forward_auth, protections
 from swarmpy.features.routes.adapter.proxy.syntax import TLS, own_page, page, with_lua, word
-from swarmpy.model.labels.routes import OFF, Route, Settings
+from swarmpy.model.labels.routes import ANY_CASE, OFF, PREFIX, Route, Settings
 from swarmpy.model.routes import Backend, Server
 from swarmpy.model.streams.traffic import GIVE_UP_MS
 
@@ -257,8 +257,12 @@ def _rewrites(backend: Backend) -> Iterator[str]:
             f""" http-request redirect code 307 location "{path}/%[pathq,regsub('^[^?]*',)]\""""
             f" if METH_GET {{ path -m str {path} }} {{ req.fhdr(accept) -m sub -i text/html }}"
         )
-        yield f" http-request replace-path '^{_path_pattern(path)}/*(.*)' '/\\1'"
-        yield f" http-request set-header X-Forwarded-Prefix {path}"
+        flags = "(?i)" if ANY_CASE in route.match else ""
+        pattern = f"{flags}^{_path_pattern(path)}"
+        # The rest of a longer segment could be ".." or ".env".
+        is_whole = f" if {{ var(txn.path) -m reg '{pattern}(/|$)' }}" if PREFIX in route.match else ""
+        yield f" http-request replace-path '{pattern}/*(.*)' '/\\1'{is_whole}"
+        yield f" http-request set-header X-Forwarded-Prefix {path}{is_whole}"
     if route.sticky:  # the value is a hash of the task's address, so it is the same on every node
         secure = " secure" if route.is_https_only else ""
         yield f" cookie {cookie_name(backend)} insert indirect nocache dynamic httponly{secure}"

@@ -224,7 +224,7 @@ def _render_frame(inputs: _Inputs, directory: str, sections: Iterable[str]) -> R
         *access_log.SENDER_RULES,
         *_forwarded_headers(config.settings),
         *_read_request(config.settings),
-        *([] if canaries else _dispatch_plain(directory)),
+        *([] if canaries else _dispatch_plain(directory, config)),
         *_health(config),
         *_dispatch(directory, thumbprint, config),
         *versions.request_rules(directory),
@@ -440,16 +440,18 @@ def _read_request(settings: Settings) -> Iterator[str]:
 
 def _lookup(directory: str) -> str:
     """Return the converters that turn a host into the backend for `txn.path`, and set `txn.entry`."""
-    return f"concat(,txn.path,/),map_beg({directory}/{hosts.ROUTES_FILE}),set-var(txn.entry),field(2,/)"
+    entry = f"concat(,txn.path,{hosts.END}),map_beg({directory}/{hosts.ROUTES_FILE})"
+    return f"{entry},set-var(txn.entry),field(2,/)"
 
 
-def _dispatch_plain(directory: str) -> Iterator[str]:
+def _dispatch_plain(directory: str, config: ProxyConfig) -> Iterator[str]:
     """End the rules for an ordinary request. The later ones would choose the same backend, more slowly."""
     yield " http-request set-var(txn.path) path"
     yield (
         f" http-request set-var(txn.route) var(txn.host),{_lookup(directory)}"
         f" if {{ var(txn.path) -m reg '{_PLAIN_PATH}' }}"
     )
+    yield from hosts.any_case_rules(directory, config)
     yield from versions.request_rules(directory)
     yield " http-request allow if { var(txn.route) -m found }"
 
@@ -495,6 +497,7 @@ def _dispatch(directory: str, thumbprint: str, config: ProxyConfig) -> Iterator[
     )
     if any(backend.route.host == ANY_HOST for backend in config.backends):
         yield f" http-request set-var(txn.route) str({ANY_HOST}),{lookup} {unmatched}"
+    yield from hosts.any_case_rules(directory, config)
     yield f" http-request set-var(txn.route) str({NO_ROUTE}) {unmatched}"
 
 

@@ -2,6 +2,8 @@
 backend needs no reload.
 
 An entry is ROUTE/BACKEND/REDIRECT: the route's name, its backend's name, and the host that it redirects to.
+On a host that has a route with `match=any-case`, /~HOST/LENGTH follows. Such a route is also listed in lower
+case under ~HOST, and takes a request from one whose path has a smaller LENGTH.
 """
 
 import re
@@ -10,6 +12,7 @@ from pathlib import Path
 
 from swarmpy.features.routes.adapter.proxy import challenges, dashboard, runtime
 from swarmpy.features.routes.adapter.proxy.syntax import word
+from swarmpy.model.labels.routes import ANY_CASE, BELOW, PREFIX, Route
 from swarmpy.model.routes import ProxyConfig, route_name
 
 ROUTES_FILE = "routes.map"
@@ -18,6 +21,8 @@ NAMES_FILE = "names.map"
 """The entries by the route's name. A request that an old worker passes on finds its backend here, which may
 have another name by then.
 """
+END = "/./"
+"""Follows a request's path in a lookup. No path contains it, so a key that does matches only one path."""
 NO_ROUTE = "no-route"
 COMMANDS_PER_LINE = 16
 """A line must fit into HAProxy's buffer, and a command can have 1 KiB."""
@@ -35,13 +40,50 @@ def maps(config: ProxyConfig) -> Maps:
     by_name: dict[str, str] = {}
     if own := config.settings.dashboard_route:
         by_address[f"{word(own.host)}/"] = f"{dashboard.BACKEND}/{dashboard.BACKEND}/"
+    caseless = _caseless_hosts(config)
+    passed_up = []
     for backend in config.backends:
         for route in backend.routes:
             name = route_name(backend.service, route)
-            entry = word(f"{name}/{backend.name}/{route.redirect}")
-            by_address.setdefault(f"{route.host}/", f"{NO_ROUTE}/{NO_ROUTE}/")
-            by_address[word(f"{route.address}/")] = by_name[name] = entry
+            entry = by_name[name] = word(f"{name}/{backend.name}/{route.redirect}")
+            no_route = f"{NO_ROUTE}/{NO_ROUTE}/"
+            if route.host in caseless:
+                entry += f"/~{route.host}/{len(route.path)}"
+                no_route += f"/~{route.host}/0"
+            for address in _spellings(route):
+                by_address.setdefault(f"{address.partition('/')[0]}/", no_route)
+                by_address[f"{address}/"] = entry
+                if PREFIX in route.match and route.path != "/":
+                    by_address[address] = entry
+                if BELOW in route.match and route.path != "/":
+                    passed_up.append(address)
+    for address in passed_up:
+        shorter = (address[:length] for length in reversed(range(len(address))))
+        by_address[address + END] = next(by_address[key] for key in shorter if key in by_address)
     return {NAMES_FILE: by_name, challenges.HOSTS_FILE: challenges.hosts(config), ROUTES_FILE: by_address}
+
+
+def _spellings(route: Route) -> Iterator[str]:
+    yield word(route.address)
+    if ANY_CASE in route.match:
+        yield word(f"~{route.address.lower()}")
+
+
+def _caseless_hosts(config: ProxyConfig) -> set[str]:
+    return {route.host for one in config.backends if ANY_CASE in one.route.match for route in one.routes}
+
+
+def any_case_rules(directory: str, config: ProxyConfig) -> Iterator[str]:
+    """Yield the rules that follow the lookup of a request's path as it is spelled."""
+    if not _caseless_hosts(config):
+        return
+    lookup = f"field(4,/),concat(,txn.path,{END}),lower,map_beg({directory}/{ROUTES_FILE})"
+    yield " http-request set-var(txn.length) var(txn.entry),field(5,/)"
+    yield f" http-request set-var(txn.caseless) var(txn.entry),{lookup}"
+    yield (
+        " http-request set-var(txn.route) var(txn.caseless),set-var(txn.entry),field(2,/)"
+        " if { var(txn.caseless),field(5,/),sub(txn.length) -m int gt 0 }"
+    )
 
 
 def render(entries: Mapping[str, str]) -> str:
