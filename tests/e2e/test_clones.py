@@ -46,6 +46,7 @@ volumes:
   named: {name: shared-name}
   bound: {driver_opts: {type: none, o: bind, device: %(folder)s/bound}}
 """
+BEARER = ("-H", "Authorization: Bearer token")
 PATHS = ("/data", "/named", "/bind", "/bound", "/anonymous")
 LISTENER = """
 import selectors, socket
@@ -149,6 +150,27 @@ def status(cluster, host, *flags):
     return cluster.exec_on("c1", "curl", *options, *flags, url, check=False).stdout
 
 
+def cookie_for(cluster, user):
+    """Return the cookie that the clone's route sets, once it accepts the password."""
+    wait_until(lambda: status(cluster, "staging.test", "-u", user) == "200", 60, "the password is accepted")
+    head = status(cluster, "staging.test", "-u", user, "-D", "-")
+    return re.search(r"set-cookie: (swarmpy-clone=\w+)", head)[1]
+
+
+def check_cookie(cluster, ci):
+    """A user's cookie ends with that user's password, and the clone's own password cannot be lifted."""
+    update = "service update -d staging_web --route-add staging.test,basic-auth="
+    assert "keeps its password" in ci.run(f"{update}none", code=1)
+    assert status(cluster, "staging.test", *BEARER) == "401"
+    cookie = "swarmpy-clone=" + "0" * 32
+    for password in ("first", "second"):
+        hashed = subprocess.check_output(["openssl", "passwd", "-6", password], text=True).strip()
+        ci.run(f"{update}ann:{hashed}")
+        stale, cookie = cookie, cookie_for(cluster, f"ann:{password}")
+        assert status(cluster, "staging.test", *BEARER, "-b", cookie) == "200"
+        assert status(cluster, "staging.test", *BEARER, "-b", stale) == "401"
+
+
 def deploy_shop(cluster, tmp_path):
     folder = f"{cluster.lab.node_dir(cluster.lab.node('w1'))}/shop-data"
     cluster.exec_on("w1", "mkdir", "-p", f"{folder}/bind", f"{folder}/bound")
@@ -205,8 +227,11 @@ def test_a_clone_reaches_nothing_outside_and_none_of_the_sources_files_whatever_
             assert own.count(f"host={shell(cluster, 'staging_web', 'hostname')[0]}") == 2
             assert status(cluster, "staging.test") == "401"
             assert status(cluster, "staging.test", "-u", f"clone:{password_in(output)}") == "200"
+            assert status(cluster, "staging.test", *BEARER, "-b", cookie) == "200"
             assert status(cluster, "shop.test") == "200"
 
+        cookie = cookie_for(cluster, f"clone:{password_in(output)}")
+        check_cookie(cluster, ci)
         check("cloned")
         ci.run(f"stack deploy -c {file} staging")
         assert read(cluster, "staging_web") == ["cloned"] * len(PATHS)
