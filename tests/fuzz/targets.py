@@ -167,6 +167,7 @@ from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams import backup_file
 from swarmpy.web.logs import LogParser
 from tests.features.images.exports import TAR_SPLIT, export, write_overlay2
+from tests.fuzz import auth_answers
 from tests.fuzz.bytes_ import (
     BODIES,
     JSON_BYTES,
@@ -1839,6 +1840,51 @@ def labels_for_other_proxies(services: list[dict[str, str]]) -> None:
             assert (gap.name + gap.reason).isprintable()
             command = shlex.split(protection.skip_command(name, [gap.name]))
             assert choices.parse(command[-1]) == (choices.SKIP_PROTECTION, gap.name)
+
+
+def _auth_answer(status: int, chunks: list[bytes], framing: str, *, has_hints: bool) -> bytes:
+    head = b"HTTP/1.1 103 Hints\r\nremote-user: hint\r\n\r\n" if has_hints else b""
+    head += b"HTTP/1.1 %d Text\r\nRemote-User: ann\r\nset-cookie: a=1\r\n" % status
+    body = b"".join(chunks)
+    if framing == "length":
+        head += b"content-length: %d\r\n" % len(body)
+    elif framing == "chunks":
+        head += b"transfer-encoding: chunked\r\n"
+        body = b"".join(b"%x\r\n%s\r\n" % (len(chunk), chunk) for chunk in (*chunks, b""))
+    return head + b"\r\n" + body
+
+
+@st.composite
+def _auth_answers(draw: st.DrawFn) -> tuple[int, bytes, bytes, bytes]:
+    """Return a status, a body, an answer that has them, and a damaged copy of that."""
+    status = draw(st.sampled_from([401, 200, 302, 299, 300, 500, 503, 101]))
+    chunks = draw(st.lists(st.binary(min_size=1, max_size=20) | st.just(b"\r\n0\r\n\0" * 20), max_size=3))
+    framing = draw(st.sampled_from(["chunks", "length", "close"]))
+    answer = _auth_answer(status, chunks, framing, has_hints=draw(st.booleans()))
+    return status, b"".join(chunks), answer, draw(corrupted(answer))
+
+
+@target(_auth_answers())
+def forward_auth_answers(case: tuple[int, bytes, bytes, bytes]) -> None:
+    """Only a 2xx admits a request, and a refusal's body is whole or left out. No error escapes."""
+    status, body, answer, damaged = case
+    outcome = auth_answers.outcome_of(answer)
+    assert ("txn.authorized" in outcome) == (status in (200, 299))
+    assert outcome.get("txn.identity1") == ([[b"ann"]] if status in (200, 299) else None)
+    assert ("refused" in outcome) == (status in (300, 302, 401, 500))
+    for returned in outcome.get("refused", ()):
+        assert returned == [b"%d" % status, body] or (len(body) > 90 and returned[1] == b"")
+        assert sorted(outcome["header"]) == [[b"remote-user", b"ann"], [b"set-cookie", b"a=1"]]
+    outcome = auth_answers.outcome_of(damaged)
+    assert outcome["closed"] == [[]]
+    if "txn.authorized" in outcome:
+        assert re.search(rb"(?m)^HTTP/1\.[0-9] 2[0-9][0-9]", damaged)
+        assert "refused" not in outcome
+    for _, returned_body in outcome.get("refused", ()):
+        assert len(returned_body) <= auth_answers.MAX_RESPONSE
+    for name, value in outcome.get("header", ()):
+        assert name not in (b"content-length", b"transfer-encoding")
+        assert b"\n" not in name + value
 
 
 @target(_joined(*choices.KINDS, "=", "/", "a", "..", "80", " ", "'", "\n"))
