@@ -16,7 +16,7 @@ lazy from swarmpy.features.git.api.follows import FollowsApi
 lazy from swarmpy.features.git.api.runs import RunsApi
 lazy from swarmpy.features.git.leader.deployment import Site
 lazy from swarmpy.features.git.leader.follower import Follower
-lazy from swarmpy.features.git.plan import admission, manual, shared_paths, status, variables
+lazy from swarmpy.features.git.plan import admission, manual, preview_routes, shared_paths, status, variables
 lazy from swarmpy.features.git.port import GitPorts
 lazy from swarmpy.features.images.port import ImagePorts
 lazy from swarmpy.manager.leader_loop import LeaderContext, LeaderLoop
@@ -40,7 +40,7 @@ class Git(Feature):
         """Return the commands of followed stacks, their problems, and their lines in `explain`."""
         return Rules(
             commands=admission.COMMANDS,
-            recorders=(manual.with_warning, variables.with_record),
+            recorders=(manual.with_warning, variables.with_record, preview_routes.with_redeployment),
             risks=(shared_paths.shared_path_risks,),
             problems=(
                 status.follow_problems,

@@ -80,6 +80,8 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     """By address, the service of each route from `--route`."""
     stack_settings: StackSettings | None = None
     """For a preview, what it takes from the settings of its parent."""
+    parent_hosts: dict[str, tuple[str, ...]] = {}
+    """For a preview, each service's hosts in production."""
     label_inputs: conversion.Inputs | None = None
     """For a preview, the inputs for converting the labels of other proxies, such as Traefik, to routes."""
 
@@ -108,6 +110,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
             grants=tuple(map(str, owner.grants)),
             routed=stored.routed(stored.of(state, follow.parent or follow.id)),
             stack_settings=inherited,
+            parent_hosts=preview_routes.parent_hosts(state, follow) if follow.parent else {},
             label_inputs=choice.inputs_of(state, inherited) if inherited else None,
             parent=follow.parent,
             is_preview=bool(follow.parent),

@@ -165,3 +165,23 @@ def test_a_preview_asks_its_own_copy_with_its_own_host(site):
     assert asked(site) == {"s_auth": 1, f"{preview}_auth": 1}
     [route] = site.state.service_named(f"{preview}_web").view.routes
     assert route.forward_auth.target == f"/?rd=https://{route.host}/in"
+
+
+@pytest.mark.parametrize("host", ["tool.test", "'${SWARMPY_PREVIEW_HOST:-tool.test}'"])
+@pytest.mark.parametrize("in_file", ["", "basic-auth: none"])
+def test_a_running_preview_gets_the_protections_that_an_update_gives_production(site, host, in_file):
+    site.follow(previews="*", preview_domain="dev.test")
+    site.push(project(in_file).replace("tool.test", host))
+    preview = next(one.id for one in site.state.follows if one.parent)
+    site.build(stack=preview)
+    user = "ann:$5$salt$" + "a" * 43
+    text = f"tool.test,port=80,basic-auth={user}; tool.test/admin,port=80,allow=192.0.2.0/24"
+    relabel(site, "s_web", {ROUTES_LABEL: text})
+    site.settle()
+    site.submit(c.RecordPoll(stack="s", at=site.now, heads=dict.fromkeys(("main", "cart"), site.head)))
+    site.build(stack=preview)
+    found = site.state.service_named(f"{preview}_web").view.routes
+    assert {one.address: (one.basic_auth, one.allow) for one in found} == {
+        "cart.dev.test": ((user,), ()),
+        "cart.dev.test/admin": ((user,), ("192.0.2.0/24",)),
+    }

@@ -196,7 +196,8 @@ def _convert(project: compose.Project, options: LoadOptions) -> compose.Stack:
             project.problems.add(compose.ComposeError(stack.locations[f"service/{name}"], text))
         optional = decoding.convert(stack.optional, dict[str, OptionalKeys])
         stack.optional = msgspec.to_builtins(outcome.optional_keys(optional))
-        preview_routes.apply(with_protections(options.stack_settings, outcome.protections), stack.services)
+        settings = with_protections(options.stack_settings, outcome.protections)
+        preview_routes.apply(settings, stack.services, options.parent_hosts)
     return stack
 
 
