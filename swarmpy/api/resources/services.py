@@ -18,6 +18,7 @@ from swarmpy.model.specs import ServiceSpec, compact_json, normalize_keys, servi
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.canary import notes as canary_notes
 from swarmpy.plan.canary.status import ROLLED_BACK
+from swarmpy.plan.lookup import forward_auth
 from swarmpy.plan.network.host_conflicts import takeover_error
 from swarmpy.plan.orchestrator.update import ROLLBACK_COMPLETED
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED, failure_action
@@ -220,8 +221,8 @@ class ServicesApi:
         result = await self._context.submit(
             RemoveService(request_id=self._context.request_id(request), service=found.id)
         )
-        if result.warnings:
-            return render.json_response({"Warnings": list(result.warnings)})
+        if warnings := [*result.warnings, *forward_auth.removal_warnings(state, found)]:
+            return render.json_response({"Warnings": warnings})
         return web.Response()
 
     async def _read_spec(self, request: web.Request) -> str:

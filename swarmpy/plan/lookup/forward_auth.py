@@ -4,7 +4,7 @@ A name means the service of the route's own stack. Only if the stack has none do
 that full name, and then the stack needs a grant: the service's answers reach the route's visitors and tasks.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from swarmpy.model.grants import Grant
 from swarmpy.model.labels import FORWARD_AUTH_LABEL, NAMESPACE_LABEL
@@ -67,6 +67,29 @@ def asked(
         if route.forward_auth and (name := own_name(stack, route.forward_auth.service, services)):
             found[name] = route.address
     return found
+
+
+def removal_warnings(state: ClusterState, removed: Service) -> Iterator[str]:
+    """Yield a warning for each other service whose routes ask this one. `state` precedes the removal."""
+    for other in state.services:
+        if other.id == removed.id or "forward-auth" not in other.requested.spec:
+            continue
+        for route in other.requested.view.routes:
+            auth = route.forward_auth
+            if auth and authenticator(state, _stack_of(other), auth.service) is removed:
+                yield (
+                    f"route {route.address} asks service {removed.name} about each request, and now answers "
+                    f"503: deploy that service again, or {other_service(other, route)}"
+                )
+                break
+
+
+def other_service(service: Service, route: Route) -> str:
+    """Return the advice for a route that is to ask another service."""
+    command = (
+        f"swarmpy service update --route-add '{route.address},forward-auth=URL HEADER...' {service.name}"
+    )
+    return f"name another with: {command}"
 
 
 def obstacle(

@@ -1,10 +1,13 @@
-"""Routes' certificates that could not be issued or renewed, or are about to expire."""
+"""Routes that lack a valid certificate, or the service of their `forward-auth`."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.plan.lookup import forward_auth
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 from swarmpy.plan.problems.certificates import expiry_text, is_ending
+from swarmpy.plan.problems.risks import of_service
 from swarmpy.plan.releases.history import stack_of
 lazy from swarmpy.features.routes.plan.certificate_status import certificate_status
 lazy from swarmpy.features.routes.plan.certificates import by_host
@@ -13,6 +16,20 @@ ORDER_DELAY = 10 * MINUTE
 """How long orders may fail before that is notified. A DNS record may still be on its way."""
 _ROUTE_FIX = "see 'swarmpy route ls'; renew a certificate of your own with 'swarmpy secret update'"
 _DASHBOARD_FIX = "point the name at the managers, or add tls=internal to the dashboard's address"
+
+
+def forward_auth_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield each service with a route that admits nobody, because it cannot ask its service."""
+    for service in facts.state.services.rows.values():
+        if "forward-auth" not in service.spec:
+            continue
+        for route in service.view.routes:
+            if obstacle := forward_auth.obstacle(facts.state, stack_of(service), route):
+                detail = f"every request gets 503, because {obstacle}"
+                fix = f"restore that service, or {forward_auth.other_service(service, route)}"
+                problem = of_service("forward-auth", service, "No sign-in service", detail, fix)
+                yield replace(problem, severity="critical")
+                break
 
 
 def route_problems(facts: Facts) -> Iterator[Problem]:

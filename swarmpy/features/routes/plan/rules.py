@@ -40,6 +40,11 @@ RULES = Rules(
     notes=(_notes, health_problems.health_notes),
     explainers=(_explain,),
     gauges=(metrics.certificate_gauges,),
-    problems=(problems.route_problems, health_problems.health_problems, open_routes.problems),
+    problems=(
+        problems.route_problems,
+        problems.forward_auth_problems,
+        health_problems.health_problems,
+        open_routes.problems,
+    ),
     risks=(bypass.risks,),
 )

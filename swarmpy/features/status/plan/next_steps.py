@@ -61,6 +61,7 @@ STEPS = {
     "update": Step("swarmpy service ps --no-trunc {service}"),
     "route": _SERVICE_LOG,
     "redirect-loop": EXPLAIN,
+    "forward-auth": EXPLAIN,
     "open-route": Step("swarmpy route ls"),
     "overload": Step("swarmpy stats --no-stream"),
     "replica": Step("swarmpy service logs --tail 20 {task}"),
