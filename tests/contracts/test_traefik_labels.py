@@ -6,6 +6,7 @@ import socket
 import subprocess
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
+from itertools import product
 
 import aiohttp
 import pytest
@@ -39,9 +40,15 @@ ROUTERS = [
     ("Host(`h.test`) || Host(`www.h.test`)", "bare", ""),
     ("Host(`i.test`) || Host(`j.test`) || Host(`k.test`)", "auth", ""),
     ("Host(`i.test`) && PathPrefix(`/x`)", "", ""),
+    ("Host(`l.test`) || Host(`m.test`) && PathPrefix(`/x/`)", "", "1"),
+    ("Host(`l.test`) && PathPrefix(`/x`)", "auth", ""),
+    ("Host(`m.test`)", "auth", "-1"),
 ]
-HOSTS = [f"{name}.test" for name in (*"abcdefghijz", "www.h")]
+HOSTS = [f"{name}.test" for name in (*"abcdefghijlmnz", "www.h")]
 PATHS = ("/", "/x/z", "/x/y/z", "/z")
+NEAR_MISSES = [
+    (host, path) for host in ("l.test", "m.test") for path in ("/x", "/x/", "/x.php", "/xy/z", "/X")
+]
 
 
 def labels_for(port):
@@ -50,12 +57,15 @@ def labels_for(port):
     for index, values in enumerate(ROUTERS):
         fields = zip(("rule", "middlewares", "priority"), values, strict=True)
         labels |= {f"traefik.http.routers.r{index}.{key}": value for key, value in fields if value}
+    labels["traefik.http.routers.Mixed.rule"] = "Host(`n.test`)"
+    labels["traefik.http.routers.mixed.middlewares"] = "auth"
     return labels
 
 
 def by_routes(found, host, path):
     """Return the status that the routes give, and the path that the task gets or the redirect's host."""
-    route = routes.serving(found, routes.Route(host, path))
+    matching = [one for one in found if one.takes(path) or not one.covers(path)]
+    route = routes.serving(matching, routes.Route(host, path))
     if route is None:
         return 404, ""
     if route.redirect:
@@ -126,6 +136,5 @@ async def test_every_request_has_the_same_outcome(traefik):
                 break
         await asyncio.sleep(0.1)
     found = [site.route for site in sites]
-    for host in HOSTS:
-        for path in PATHS:
-            assert by_routes(found, host, path) == await by_traefik(host, path), (host, path)
+    for host, path in (*product(HOSTS, PATHS), *NEAR_MISSES):
+        assert by_routes(found, host, path) == await by_traefik(host, path), (host, path)

@@ -307,6 +307,11 @@ class Route(NamedTuple):
             return f"{path}/".lower().startswith(own.lower())
         return f"{path}/".startswith(own)
 
+    def takes(self, path: str) -> bool:
+        """Return whether it matches a request's path."""
+        is_left = BELOW in self.match and self.path != "/" and len(path) == len(self.path)
+        return self.covers(path) and not is_left
+
     @property
     def pages(self) -> tuple[str, ...]:
         """The paths of the pages that it names."""

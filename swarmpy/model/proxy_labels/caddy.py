@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from swarmpy.model.labels import routes
-from swarmpy.model.labels.routes import ANY_HOST, INTERNAL, OFF
-from swarmpy.model.proxy_labels.sites import MAX_SITES, Site
+from swarmpy.model.labels.routes import ANY_CASE, ANY_HOST, INTERNAL, OFF, Route
+from swarmpy.model.proxy_labels.sites import MAX_SITES, Site, prefix_match, widest
 
 KEY = re.compile(r"caddy(?:_[0-9]+)?(?:\.|$)")
 MAX_DEPTH = 8
@@ -20,7 +20,7 @@ _WORD = re.compile(r"\{\{.{0,100}?\}\}|[^\s\"`]+")
 _UPSTREAMS = re.compile(
     r"\{\{ *upstreams(?: +(?P<scheme>https?|h2c))?(?: +(?P<port>[0-9]+)| +lowestExposedPort)? *\}\}"
 )
-_ADDRESS = re.compile(r"(?P<scheme>https?://)?(?P<host>[^:/]*)(?P<port>:80|:443)?")
+_ADDRESS = re.compile(r"(?P<scheme>https?://)?(?P<host>[^:/]*)(?P<port>:80|:443)?(?P<path>/.*)?")
 _REDIRECT = re.compile(r"https?://([^/{*]+)\{uri\}(?: (?:permanent|temporary|30[1278]))?")
 _GROUPS = ("handle", "handle_path", "route")
 
@@ -39,12 +39,16 @@ class _Rule(NamedTuple):
     directive: _Directive
     words: list[str]
     path: str
+    match: tuple[str, ...] = ()
     is_exact: bool = False
     strips: bool = False
     matcher: str = ""
     """One that is no path."""
-    group: int = 0
-    """Identifies its `handle` block. The blocks of a site exclude each other."""
+    group: str = ""
+    """Identifies its `handle` block. These exclude each other, and precede a `reverse_proxy` outside one."""
+
+    def covers(self, path: str) -> bool:
+        return Route(ANY_HOST, self.path, match=self.match).covers(path)
 
 
 def read(labels: Mapping[str, Mapping[str, str]]) -> list[Site]:
@@ -60,7 +64,9 @@ def read(labels: Mapping[str, Mapping[str, str]]) -> list[Site]:
             continue
         if len(sites) > MAX_SITES or len(directives) > MAX_SITES:
             owners = dict.fromkeys(one.owner for one in directives)
-            sites += (Site(owner).lacking("caddy", "the stack has too many labels") for owner in owners)
+            sites += (
+                _at(address, owner).lacking("caddy", "the stack has too many labels") for owner in owners
+            )
         else:
             sites += _sites(address, list(_rules(_imported(directives, blocks))))
     return sites
@@ -91,7 +97,7 @@ def _imported(directives: list[_Directive], blocks: Mapping[str, list[_Directive
 
 
 def _rules(directives: list[_Directive]) -> Iterator[_Rule]:
-    for number, directive in enumerate(directives, 1):
+    for directive in directives:
         rule = _with_matcher(directive)
         if directive.name not in _GROUPS:
             yield rule
@@ -106,7 +112,7 @@ def _rules(directives: list[_Directive]) -> Iterator[_Rule]:
                 words=inner.words,
                 strips=directive.name == "handle_path",
                 matcher=child.words[0] if has_matcher else rule.matcher,
-                group=number if is_final else 0,
+                group=" ".join((directive.name, *directive.words)) if is_final else "",
             )
 
 
@@ -120,11 +126,9 @@ def _with_matcher(directive: _Directive) -> _Rule:
         path = routes.from_options([("host", "a"), ("path", first.removesuffix("*"))]).path
     except ValueError:
         return _Rule(directive, rest, "/", matcher=first)
-    return _Rule(directive, rest, path, is_exact=not first.endswith("*"))
-
-
-def _covers(outer: str, inner: str) -> bool:
-    return f"{inner.rstrip('/')}/".startswith(f"{outer.rstrip('/')}/")
+    if not first.endswith("*"):
+        return _Rule(directive, rest, path, (ANY_CASE,), is_exact=True)
+    return _Rule(directive, rest, path, (ANY_CASE, *prefix_match(first.removesuffix("*"))))
 
 
 def _sites(address: str, rules: list[_Rule]) -> Iterator[Site]:
@@ -139,13 +143,14 @@ def _sites(address: str, rules: list[_Rule]) -> Iterator[Site]:
                 site = _guarded(site, guard)
             yield site
     for path in dict.fromkeys(rule.path for rule in (*ends, *guards)):
-        above = [rule for rule in ends if _covers(rule.path, path)]
+        above = [rule for rule in ends if rule.covers(path)]
         longest = max((len(rule.path) for rule in above), default=0)
         for end in (rule for rule in above if len(rule.path) == longest):
-            site = _ending(_at(address, end.directive.owner).having(path=path), end)
-            for guard in guards:
-                if guard.group in (0, end.group) and _covers(guard.path, path):
-                    site = _guarded(site, guard)
+            applying = [guard for guard in guards if guard.covers(path) and _precedes(guard, end)]
+            match = widest([rule.match for rule in (end, *applying) if rule.path == path != "/"])
+            site = _ending(_at(address, end.directive.owner).having(path=path, match=match), end)
+            for guard in applying:
+                site = _guarded(site, guard)
             if end.is_exact and not site.route.is_protected:
                 site = site.lacking(end.path, "a route also serves all that is below its path")
             if end.strips and path != end.path:
@@ -153,11 +158,18 @@ def _sites(address: str, rules: list[_Rule]) -> Iterator[Site]:
             yield site
 
 
+def _precedes(guard: _Rule, end: _Rule) -> bool:
+    """Return whether a request that both match may meet the guard before it meets this end."""
+    return bool(guard.matcher) or not (guard.group and end.group) or guard.group == end.group
+
+
 def _at(address: str, owner: str) -> Site:
     match = _ADDRESS.fullmatch(address)
     if match is None:
         return Site(owner).lacking(address, "routes answer only on their own ports")
     site = Site(owner).on_host(match["host"])
+    if match["path"]:
+        site = site.lacking(address, "a path in a site's address is not read")
     return site.having(tls=OFF) if match["scheme"] == "http://" or match["port"] == ":80" else site
 
 
@@ -180,7 +192,7 @@ def _ending(site: Site, rule: _Rule) -> Site:
         site = site.lacking(child.name)
     upstreams = _UPSTREAMS.fullmatch(" ".join(rule.words))
     if upstreams is None:
-        return site.lacking("reverse_proxy", "a route leads only to its service's own upstreams")
+        return site.towards("reverse_proxy", " ".join(rule.words))
     if upstreams["port"]:
         site = site.with_option("reverse_proxy", "port", [upstreams["port"]], "its port is not valid")
     return site.having(protocol=upstreams["scheme"] or "http")

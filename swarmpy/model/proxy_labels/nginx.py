@@ -1,6 +1,7 @@
 """Reads the variables by which nginx-proxy finds a container."""
 
 from collections.abc import Iterator, Mapping
+from typing import NamedTuple
 
 from swarmpy.model.labels.routes import OFF
 from swarmpy.model.proxy_labels.sites import MAX_SITES, Site
@@ -9,17 +10,39 @@ _PRIVATE_NETWORKS = ("127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/
 _VERIFY_LABEL = "com.github.nginx-proxy.nginx-proxy.ssl_verify_client"
 
 
-def read(service: str, variables: Mapping[str, str], labels: Mapping[str, str]) -> Iterator[Site]:
-    """Yield the sites of one service."""
+class Container(NamedTuple):
+    """What nginx-proxy sees of a service."""
+
+    variables: Mapping[str, str]
+    labels: Mapping[str, str]
+
+
+def read(containers: Mapping[str, Container], own: Mapping[str, str]) -> Iterator[Site]:
+    """Yield the sites of a stack's services. `own` has the variables of its own nginx-proxy.
+
+    What one container says about access holds for its whole host, or for all containers with its path.
+    """
+    found = [(site, one) for name, one in containers.items() for site in _sites(name, one.variables)]
+    verified = {site.route.host for site, one in found if one.labels.get(_VERIFY_LABEL, "off") != "off"}
+    access: dict[str, set[str]] = {}
+    for site, one in found:
+        if text := one.variables.get("NETWORK_ACCESS", "").strip():
+            access.setdefault(site.route.address, set()).add(text)
+    for bare, _ in found:
+        site = bare.lacking("ssl_verify_client") if bare.route.host in verified else bare
+        if "internal" in access.get(site.route.address, {own.get("DEFAULT_NETWORK_ACCESS")}):
+            site = site.with_networks("NETWORK_ACCESS", _PRIVATE_NETWORKS)
+        yield site
+
+
+def _sites(service: str, variables: Mapping[str, str]) -> Iterator[Site]:
     site = Site(service)
-    if variables.get("NETWORK_ACCESS", "").strip() == "internal":
-        site = site.with_networks("NETWORK_ACCESS", _PRIVATE_NETWORKS)
-    if labels.get(_VERIFY_LABEL, "off") != "off":
-        site = site.lacking("ssl_verify_client")
     if variables.get("VIRTUAL_HOST_MULTIPORTS"):
         yield site.lacking("VIRTUAL_HOST_MULTIPORTS", "it is not read")
         return
-    for name, key in (("VIRTUAL_PORT", "port"), ("VIRTUAL_PATH", "path"), ("VIRTUAL_PROTO", "protocol")):
+    if path := variables.get("VIRTUAL_PATH", "").strip():
+        site = site.at_prefix("VIRTUAL_PATH", path)
+    for name, key in (("VIRTUAL_PORT", "port"), ("VIRTUAL_PROTO", "protocol")):
         if text := variables.get(name, "").strip():
             value = "h2c" if text == "grpc" else text
             site = site.with_option(name, key, [value], "a route cannot have its value")

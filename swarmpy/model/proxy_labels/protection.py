@@ -6,32 +6,34 @@ from typing import NamedTuple
 
 from swarmpy.model.choices import SKIP_PROTECTION
 from swarmpy.model.labels import routes
-from swarmpy.model.labels.routes import Route
+from swarmpy.model.labels.routes import MATCH, Route
 from swarmpy.model.proxy_labels.sites import Gap, Site
 
 KEYS = ("allow", "basic-auth", "forward-auth")
 """The options that can stand in for a gap. `deny` leaves a route open to nearly everyone."""
+CARRIED = (*KEYS, MATCH)
+"""The options that a route gets from labels."""
 
 
 class Demand(NamedTuple):
-    """What the labels ask for at a route's address, or at a path below it."""
+    """What the labels ask for at a route's address, or at another whose requests fall to it."""
 
     route: Route
-    """The route at that path, without protections."""
+    """The route at that address, without protections."""
     options: dict[str, tuple[str, ...]]
     gaps: tuple[Gap, ...]
 
 
-def values_of(route: Route) -> dict[str, tuple[str, ...]]:
-    """Return those of the `KEYS` that the route has."""
+def values_of(route: Route, keys: Collection[str] = KEYS) -> dict[str, tuple[str, ...]]:
+    """Return those of these options that the route has."""
     pairs = routes.options_of(route)
-    found = {key: tuple(value for other, value in pairs if other == key) for key in KEYS}
+    found = {key: tuple(value for other, value in pairs if other == key) for key in keys}
     return {key: values for key, values in found.items() if values}
 
 
-def without(route: Route, keys: Collection[str] = KEYS) -> Route:
-    """Return the route without those of the `KEYS` that are among `keys`."""
-    names = (key.replace("-", "_") for key in KEYS if key in keys)
+def without(route: Route, keys: Collection[str] = CARRIED) -> Route:
+    """Return the route without those of the `CARRIED` options that are among `keys`."""
+    names = (key.replace("-", "_") for key in CARRIED if key in keys)
     return route._replace(**{name: Route._field_defaults[name] for name in names})
 
 
@@ -50,15 +52,22 @@ def demands(
     own = (
         by_path[above.path] if above else max(by_path.values(), key=lambda one: one.is_guarded, default=None)
     )
-    found = [(route.path, own)] if own else []
-    for path, site in by_path.items():
-        if site is not own and routes.serving(siblings, site.route) == route:
-            found.append((path, site))
-    for path, site in found:
+    found = [(bare, own)] if own else []
+    hidden = (
+        site for site in sites if site.has_host and site.route.host != route.host and not site.route.redirect
+    )
+    for site in (*by_path.values(), *hidden):
+        if site is not own and site.is_guarded and routes.serving(siblings, site.route) == route:
+            place = bare._replace(host=site.route.host, path=site.route.path)
+            found.append((place, site))
+    for place, site in found:
         options = {key: values for key, values in values_of(site.route).items() if key not in skipped}
         gaps = tuple(gap for gap in site.gaps if gap.name not in skipped)
+        is_needed = options or gaps or site is own
+        if site.route.match and place.path == site.route.path and is_needed and MATCH not in skipped:
+            options[MATCH] = site.route.match
         if options or gaps:
-            yield Demand(bare._replace(path=path), options, gaps)
+            yield Demand(place, options, gaps)
 
 
 def _standing_for(host: str, sites: Sequence[Site]) -> list[Site]:
@@ -77,9 +86,11 @@ def _standing_for(host: str, sites: Sequence[Site]) -> list[Site]:
         ]
     elif named:
         chosen = max(named, key=likeness).route.host
-        if general and not any(site.is_guarded for site in named if site.route.host == chosen):
-            return [site for site in named if site.route.host == chosen] + general
-    return general + [site for site in named if site.route.host == chosen]
+    exact = [site for site in named if site.route.host == chosen]
+    if general and not routes.best_host(host, {chosen}) and not any(site.is_guarded for site in exact):
+        return exact + general
+    wildcard = [site for site in named if site.route.host == f"*.{chosen.partition('.')[2]}"]
+    return general + wildcard + exact
 
 
 def has_own(route: Route, demand: Demand) -> bool:

@@ -1,19 +1,20 @@
 """What the readers of all proxies return."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from ipaddress import ip_network
 from typing import Any, NamedTuple
 
 from swarmpy.model import stand_ins
 from swarmpy.model.labels import routes
-from swarmpy.model.labels.routes import ANY_HOST, OFF, Route
+from swarmpy.model.labels.routes import ANY_HOST, BELOW, OFF, PREFIX, Route
 
 MAX_NAME_LENGTH = 100
 MAX_SITES = 500
 """For one service. Any more are one gap."""
 UNSUPPORTED = "routes have no such option"
+_UPSTREAM = re.compile(r"(?:(https?|h2c)://)?([\w-]{1,63})(?::([0-9]+))?/?")
 
 
 class Gap(NamedTuple):
@@ -34,6 +35,8 @@ class Site(NamedTuple):
     service: str
     route: Route = Route(ANY_HOST)
     gaps: tuple[Gap, ...] = ()
+    target: str = ""
+    """The name to which the labels of `service` send the requests, if that may be another service."""
 
     @property
     def has_host(self) -> bool:
@@ -79,11 +82,38 @@ class Site(NamedTuple):
             networks = [str(ip_network(text, strict=False)) for text in networks]
         return self.with_option(name, "allow", networks, "its networks are not valid")
 
+    def at_prefix(self, name: str, text: str) -> Site:
+        """Return it for the paths that begin with these characters."""
+        site = self.with_option(name, "path", [text], "a route cannot have that path")
+        return site.having(match=prefix_match(text)) if site.route.path != "/" else site
+
+    def towards(self, name: str, upstream: str) -> Site:
+        """Return it for a target in the form [SCHEME://]HOST[:PORT]. `name` stands for any other form."""
+        match = _UPSTREAM.fullmatch(upstream)
+        if match is None:
+            return self._replace(target=name)
+        site = self._replace(target=match[2]).having(protocol=match[1] or "http")
+        port = match[3] or ("443" if match[1] == "https" else "80")
+        return site.with_option(name, "port", [port], "its port is not valid")
+
     def on_host(self, text: str) -> Site:
         """Return it for this host. One that no route can have, such as an IP address, names none."""
         with suppress(ValueError):
             return self.having(host=routes.parse_host(text))
         return self
+
+
+def prefix_match(text: str) -> tuple[str, ...]:
+    """Return `Route.match` for the paths that begin with these characters."""
+    return (BELOW,) if text.endswith("/") else (PREFIX,)
+
+
+def widest(matches: Sequence[tuple[str, ...]]) -> tuple[str, ...]:
+    """Return the `Route.match` that takes the requests of all these."""
+    found = {value for match in matches for value in match}
+    if not all(BELOW in match for match in matches):
+        found.discard(BELOW)
+    return tuple(sorted(found))
 
 
 def combined(sites: Iterable[Site]) -> list[Site]:
@@ -103,8 +133,20 @@ def combined(sites: Iterable[Site]) -> list[Site]:
             first = first._replace(route=routes.inherit(first.route, other.route), gaps=gaps)
             if other.route.redirect and not first.route.redirect:
                 first = first.lacking("redirect", "a route cannot both redirect and serve")
-        result.append(first)
-    return _with_one_certificate(result)
+        result.append(first.having(match=widest([site.route.match for site in candidates])))
+    return _with_one_certificate(list(_with_needed_match(result)))
+
+
+def _with_needed_match(sites: list[Site]) -> Iterator[Site]:
+    """Keep `match` only where whole segments would take a request away from a guarded site."""
+    guarded = [site.route for site in sites if site.is_guarded]
+    for site in sites:
+        route = site.route
+        needed = [value for value in route.match if value != BELOW and site.is_guarded]
+        above = (one for one in guarded if len(one.path) < len(route.path) and one.covers(route.path))
+        if BELOW in route.match and any(routes.best_host(route.host, {one.host}) for one in above):
+            needed.append(BELOW)
+        yield site.having(match=tuple(needed))
 
 
 def _with_one_certificate(sites: list[Site]) -> list[Site]:

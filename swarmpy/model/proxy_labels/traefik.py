@@ -2,13 +2,15 @@
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 from swarmpy.model import stand_ins
 from swarmpy.model.labels import routes
-from swarmpy.model.labels.routes import AUTO, OFF
+from swarmpy.model.labels.routes import ANY_HOST, AUTO, OFF
 from swarmpy.model.proxy_labels import traefik_middlewares as middlewares
 from swarmpy.model.proxy_labels import traefik_rules
+from swarmpy.model.proxy_labels.protection import values_of
 from swarmpy.model.proxy_labels.sites import MAX_SITES, Site
 from swarmpy.model.proxy_labels.traefik_middlewares import Fields, listed, local_name
 
@@ -22,6 +24,9 @@ _ROUTER_FIELDS = re.compile(
     r"|observability\..*"
 )
 """The others, such as `tls.options` and `parentrefs`, can keep clients out."""
+_NOOP = "noop@internal"
+"""The service that answers by itself, and so keeps a path from every container."""
+_HIGHEST = 2**63
 _FALSE = ("false", "f", "0")
 
 
@@ -32,19 +37,30 @@ class _Definition(NamedTuple):
 
 class _Candidate(NamedTuple):
     site: Site
+    router: str
     priority: int
-    entry_points: str
-    is_unconditional: bool
+    entry_points: frozenset[str] = frozenset()
+    """Empty for all."""
+    restricts: bool = True
+    """Whether it may refuse a request that its rule matches."""
+    is_unconditional: bool = False
     """Whether it takes every request below its path."""
+    is_exact: bool = False
     redirects_to_https: bool = False
 
 
-def read(labels: Mapping[str, Mapping[str, str]], arguments: Sequence[str] = ()) -> list[Site]:
-    """Return the sites in the labels of a stack's services. `arguments` are those of its own Traefik."""
+def read(
+    labels: Mapping[str, Mapping[str, str]], arguments: Sequence[str], variables: Mapping[str, str]
+) -> list[Site]:
+    """Return the sites in the labels of a stack's services. The other arguments are its own Traefik's."""
     enabled = {name: found for name, found in labels.items() if _is_enabled(found)}
-    reader = _Reader(enabled, arguments)
+    options = [*arguments, *map("=".join, pairwise(arguments))]
+    for key, text in variables.items():
+        options.append(f"--{key.removeprefix('TRAEFIK_').replace('_', '.')}={text}")
+    reader = _Reader(enabled, options)
     candidates = sorted(_serving(list(reader.candidates())), key=lambda one: -one.priority)
-    sites = [one.site for one in candidates if not any(_hides(other, one) for other in candidates)]
+    guards = [one for one in candidates if one.restricts]
+    sites = [site for one in candidates if one.site.target != _NOOP and (site := _behind(guards, one))]
     for name, found in enabled.items():
         if any(map(_VERSION_1.match, found)):
             sites.append(Site(name).lacking("traefik.frontend", "the labels of Traefik 1 are not read"))
@@ -56,23 +72,56 @@ def _is_enabled(labels: Mapping[str, str]) -> bool:
 
 
 def _serving(candidates: Sequence[_Candidate]) -> Iterator[_Candidate]:
-    """Leave out the routers that redirect to HTTPS. One that is guarded counts if its service has no other
-    kind, because it serves the requests that a load balancer has received over HTTPS.
+    """Leave out the routers that redirect to HTTPS. One that is guarded serves the requests that a load
+    balancer has received over HTTPS. So it counts if its service has no other kind, or if its requests would
+    fall to a router for plain HTTP.
     """
-    served = {one.site.service for one in candidates if not one.redirects_to_https}
+    others = [one.site for one in candidates if not one.redirects_to_https]
+    served = {site.service for site in others}
     for one in candidates:
-        is_only_guard = one.site.service not in served and one.site.has_host and one.site.is_guarded
-        if is_only_guard or not one.redirects_to_https:
+        if not one.redirects_to_https:
             yield one
+        elif one.site.has_host and one.site.is_guarded:
+            modes = {site.route.tls for site in others if routes.serving([site.route], one.site.route)}
+            if one.site.service not in served or modes == {OFF}:
+                yield one
 
 
-def _hides(first: _Candidate, second: _Candidate) -> bool:
-    """Return whether a protected router outranks an open one, whose longer path would win among routes."""
-    if first.priority <= second.priority or first.entry_points != second.entry_points:
+def _behind(guards: Sequence[_Candidate], candidate: _Candidate) -> Site | None:
+    """Return its site, given the restricting routers that may outrank it. Among routes, an exact host and a
+    longer path win instead. So it is left out if one takes all its requests, and has a gap if one takes some.
+    """
+    site = candidate.site
+    for first in guards:
+        if not _outranks(first, candidate):
+            continue
+        other = first.site
+        is_own = (other.service, other.target) == (site.service, site.target)
+        if other.route.covers(site.route.path) and not first.is_exact:
+            is_whole = first.is_unconditional and other.has_host and other.target != _NOOP
+            if is_whole and (is_own or not candidate.restricts):
+                return None
+            is_lost = not is_own or other.route.address != site.route.address
+        else:
+            has_route = is_own or (other.route.host == site.route.host and other.target != _NOOP)
+            is_lost = site.route.covers(other.route.path) and not has_route
+        is_alike = values_of(other.route) == values_of(site.route) and set(other.gaps) <= set(site.gaps)
+        if is_lost and not is_alike:
+            site = site.lacking(first.router, "that router takes some of its requests, and may refuse them")
+    return site
+
+
+def _outranks(first: _Candidate, second: _Candidate) -> bool:
+    """Return whether the first gets the requests for the second's host that both match."""
+    if first.priority < second.priority or first.router == second.router or not second.site.has_host:
         return False
-    if not (first.is_unconditional and first.site.is_guarded) or second.site.is_guarded:
+    if first.priority == second.priority and first.site.route.address == second.site.route.address:
         return False
-    return first.site.has_host and routes.serving([first.site.route], second.site.route) is not None
+    if first.entry_points and second.entry_points and first.entry_points.isdisjoint(second.entry_points):
+        return False
+    if first.site.route.tls == OFF and second.site.route.tls != OFF:
+        return False
+    return bool(routes.best_host(second.site.route.host, {first.site.route.host}))
 
 
 class _Reader:
@@ -82,35 +131,48 @@ class _Reader:
         self._defined: dict[tuple[str, str], dict[str, _Definition]] = {}
         """By kind and name, and then by the service whose labels have it."""
         for owner, found in labels.items():
-            for key, value in found.items():
+            spellings: dict[tuple[str, str], tuple[str, str]] = {}  # in one container, case does not count
+            for key, value in sorted(found.items()):
                 if match := _KEY.fullmatch(stand_ins.as_word(key)):
+                    kind = match[1].lower()
+                    name = spellings.setdefault((kind, match[2].lower()), (kind, match[2]))
                     text = value if match[3].lower() == "rule" else stand_ins.as_word(value)
-                    owners = self._defined.setdefault((match[1].lower(), match[2]), {})
+                    owners = self._defined.setdefault(name, {})
                     owners.setdefault(owner, _Definition(owner, {})).fields[match[3].lower()] = text
         self._middlewares: dict[str, Fields] = {}
-        for name, definitions in self._of_kind("middlewares"):
-            if all(one.fields == definitions[0].fields for one in definitions):
-                self._middlewares[name] = definitions[0].fields
+        for middleware, definitions in self._of_kind("middlewares"):
+            first, *others = definitions.values()
+            if all(one.fields == first.fields for one in others):
+                self._middlewares[middleware] = first.fields
         self._entry_points = list(filter(None, map(_ENTRY_POINT.fullmatch, arguments)))
 
-    def _of_kind(self, kind: str) -> Iterator[tuple[str, list[_Definition]]]:
+    def _of_kind(self, kind: str) -> Iterator[tuple[str, dict[str, _Definition]]]:
         for (other, name), owners in self._defined.items():
             if other == kind:
-                yield name, list(owners.values())
+                yield name, owners
 
     def candidates(self) -> Iterator[_Candidate]:
         count = 0
-        for _, routers in self._of_kind("routers"):
-            for router in routers:
+        for name, routers in self._of_kind("routers"):
+            for router in routers.values():
                 if count > MAX_SITES:
                     site = Site(router.owner).lacking("routers", "the stack has too many")
-                    yield _Candidate(site, 0, "", is_unconditional=False)
+                    yield _Candidate(site, "routers", _HIGHEST)
                     continue
-                found = list(self._of_router(router))
+                found = list(self._of_router(name, router))
                 count += len(found)
                 yield from found
+                yield from self._sharing(router, found)
 
-    def _of_router(self, router: _Definition) -> Iterator[_Candidate]:
+    def _sharing(self, router: _Definition, found: Sequence[_Candidate]) -> Iterator[_Candidate]:
+        """Yield the protection for the other containers that define the router's service. It is no route."""
+        guarded = [one for one in found if one.restricts]
+        for other in self._backends(router):
+            for one in (one for one in guarded if one.site.service != other.owner):
+                site = one.site._replace(service=other.owner).having(host=ANY_HOST)
+                yield one._replace(site=site, restricts=False)
+
+    def _of_router(self, name: str, router: _Definition) -> Iterator[_Candidate]:
         fields = router.fields
         entry_points = {name.lower() for name in listed(fields.get("entrypoints", ""))}
         has_tls = any(key.startswith("tls") and text.lower() not in _FALSE for key, text in fields.items())
@@ -133,30 +195,47 @@ class _Reader:
         priority = fields.get("priority", "")
         rank = int(priority) if re.fullmatch(r"-?[1-9][0-9]{0,18}", priority) else len(rule)
         for term in terms:
+            matcher_gaps = _matched(Site(""), term).gaps
             site = middlewares.apply(_matched(base, term), references, self._middlewares)
+            restricts = site.route.is_protected or bool(set(site.gaps) - set(matcher_gaps))
             if term.is_exact and not site.route.is_protected:
                 site = site.lacking("Path", "a route also serves all that is below its path")
             only_redirects = is_plain and site.route.tls != OFF and not site.route.redirect
-            is_internal = fields.get("service", "").endswith("@internal") and not site.route.redirect
-            if not is_internal:
-                is_unconditional = not (term.others or term.is_exact)
-                yield _Candidate(site, rank, ",".join(sorted(entry_points)), is_unconditional, only_redirects)
+            if site.route.redirect:
+                site = site._replace(target="")
+            elif site.target == _NOOP:
+                site = site.lacking(_NOOP)
+                restricts = not only_redirects and not (is_plain and references)
+            elif site.target.endswith("@internal"):
+                continue
+            is_elsewhere = bool(term.host) and "*" not in term.host and not site.has_host
+            yield _Candidate(
+                site,
+                name,
+                rank,
+                frozenset(entry_points),
+                restricts=restricts and not is_elsewhere,
+                is_unconditional=not (matcher_gaps or term.is_exact),
+                is_exact=term.is_exact,
+                redirects_to_https=only_redirects,
+            )
+
+    def _backends(self, router: _Definition) -> list[_Definition]:
+        """Return each definition of the service that the router leads to, with its own first."""
+        names = [local_name(router.fields.get("service", ""))]
+        if not names[0]:
+            names = [name for name, same in self._of_kind("services") if router.owner in same]
+        found = [one for name in names for one in self._defined.get(("services", name), {}).values()]
+        return sorted(found, key=lambda one: one.owner != router.owner)
 
     def _backend(self, router: _Definition) -> tuple[Site, list[str]]:
         """Return a site for the service that the router leads to, and that one's middlewares."""
-        if name := local_name(router.fields.get("service", "")):
-            owners = self._defined.get(("services", name), {})
-            found = [owners[router.owner]] if router.owner in owners else list(owners.values())
-        else:
-            found = [
-                one for _, same in self._of_kind("services") for one in same if one.owner == router.owner
-            ]
-        site = Site(found[0].owner if found else router.owner)
-        if len(found) > 1:
-            return site.lacking("service", "the router could lead to several"), []
+        found = self._backends(router)
         if not found:
-            is_foreign = "@" in name and not name.endswith("@internal")
-            return site.lacking(name, "the stack's labels do not define it") if is_foreign else site, []
+            return Site(router.owner, target=local_name(router.fields.get("service", ""))), []
+        site = Site(found[0].owner)
+        if len(found) > 1 and sum(one.owner == router.owner for one in found) != 1:
+            return site.lacking("service", "the router could lead to several"), []
         fields = found[0].fields
         for key, text in fields.items():
             if key == "loadbalancer.server.port":
@@ -165,15 +244,19 @@ class _Reader:
                 site = site.with_option(key, "protocol", [text])
             elif key.startswith("loadbalancer.sticky"):
                 site = site.having(sticky=site.route.sticky or text.lower() not in _FALSE)
-            elif key == "loadbalancer.server.url" or not key.startswith(("loadbalancer.", "middlewares")):
-                site = site.lacking(key)
+            elif key == "loadbalancer.server.url":
+                site = site.towards(key, text)
+            elif key != "middlewares" and not key.startswith("loadbalancer."):
+                site = site._replace(target=key)
         return site, listed(fields.get("middlewares", ""))
 
 
 def _matched(site: Site, term: traefik_rules.Term) -> Site:
     site = site.on_host(term.host)
     if term.path:
-        site = site.with_option("PathPrefix", "path", [term.path], "a route cannot have that path")
+        site = site.at_prefix("PathPrefix", term.path)
+    if term.is_exact:
+        site = site.having(match=())
     for name in term.others:
         site = site.lacking(name, "routes match only a host and a path")
     return site

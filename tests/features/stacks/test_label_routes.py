@@ -6,10 +6,12 @@ import shlex
 import pytest
 
 from swarmpy.features.routes.plan import open_routes
+from swarmpy.features.routes.plan.problems import forward_auth_problems
+from swarmpy.model.labels.routes import Route, serving
 from swarmpy.plan.problem_types import Facts
 from tests.api.access.conftest import team
 from tests.features.stacks.api_harness import finish
-from tests.features.stacks.proxy_labels import HASH, SHOP, one_service
+from tests.features.stacks.proxy_labels import HASH, SHOP, USERS, one_service
 
 __all__ = ["team"]
 
@@ -43,7 +45,8 @@ class Shop:
 
     @property
     def problems(self):
-        return list(open_routes.problems(Facts(0, 0, self.team.state, None, frozenset(), {})))
+        facts = Facts(0, 0, self.team.state, None, frozenset(), {})
+        return [*open_routes.problems(facts), *forward_auth_problems(facts)]
 
 
 @pytest.fixture
@@ -180,15 +183,55 @@ async def test_a_middleware_that_is_added_later_stops_the_deployment(shop):
     assert "sso@file" in await shop.deploy(one_service("sso@file"), code=1)
 
 
-async def test_a_protected_path_stays_protected_below_a_flags_route(shop):
-    more = """      traefik.http.routers.admin.rule: Host(`shop.test`) && PathPrefix(`/admin`)
-      traefik.http.routers.admin.middlewares: staff"""
-    output = await shop.deploy(one_service("", more), "--route=web=other.test")
-    assert "/admin.php" in output
-    assert {key: one.basic_auth for key, one in shop.routes.items()} == {
-        "other.test": (),
-        "other.test/admin": ANN,
-    }
+ADMIN = """      traefik.http.routers.admin.rule: Host(`shop.test`) && PathPrefix(`/admin`)
+      traefik.http.routers.admin.middlewares: staff
+"""
+
+
+def passwords_at(shop, *paths):
+    found = list(shop.routes.values())
+    return [serving(found, Route(found[0].host, path)).basic_auth for path in paths]
+
+
+@pytest.mark.parametrize("way", WAYS)
+async def test_all_that_a_protected_prefix_matches_stays_protected(shop, way):
+    more, *flags = WAYS[way]
+    for labels in (ADMIN, ADMIN, ""):
+        await shop.deploy(one_service("", labels + more), *flags)
+        assert passwords_at(shop, "/", "/admin/x", "/admin.php", "/administrator") == [(), ANN, ANN, ANN]
+        assert not shop.problems
+
+
+async def test_a_route_that_is_added_below_a_prefix_opens_only_its_own_path(shop):
+    await shop.deploy(one_service("", ADMIN + PROXY))
+    for text in ("shop.test,port=80", "shop.test/admin/pub,port=80,basic-auth=none"):
+        await shop.run("service", "update", "-d", "--route-add", text, "shop_web")
+    for _ in range(2):
+        assert passwords_at(shop, "/admin.php", "/admin/pub/x", "/admin/public") == [ANN, (), ANN]
+        await shop.deploy(one_service("", ADMIN + PROXY))
+
+
+async def test_an_existing_route_that_covers_less_than_its_prefix_is_a_problem(shop):
+    file = f"    x-routes: ['shop.test,port=80', 'shop.test/admin,port=80,basic-auth={USERS}']"
+    await shop.deploy(f"services:\n  web:\n    image: app\n{file}")
+    await shop.deploy(one_service("", ADMIN + file))
+    [problem] = shop.problems
+    await shop.run(*shlex.split(re.search("'swarmpy (.*?)'", problem.fix)[1]), "-d")
+    assert (passwords_at(shop, "/admin.php"), shop.problems) == ([ANN], [])
+
+
+@pytest.mark.parametrize(
+    ("target", "flag"),
+    [
+        ("app-shop", "--label-routes"),
+        ("app-shop", "--route=app=other.test"),
+        ("app@file", "--route=app=shop.test"),
+    ],
+)
+async def test_a_router_that_names_another_service_protects_that_one(shop, target, flag):
+    more = f"      traefik.http.routers.web.service: {target}\n  app: {{image: app, expose: [80]}}"
+    await shop.deploy(one_service("staff", more), flag)
+    assert ([one.basic_auth for one in shop.spec("app").routes], shop.spec("web").routes) == ([ANN], ())
 
 
 async def test_a_host_that_is_added_later_is_protected_although_the_labels_are_left_out(shop):
@@ -245,6 +288,7 @@ SSO = """  sso:
       traefik.http.middlewares.sso.forwardauth.address: http://sso:9091/verify
       traefik.http.middlewares.sso.forwardauth.authResponseHeaders: Remote-User
 """
+WITHOUT_SSO = one_service("").replace("    expose: [80]\n", "")
 
 
 @pytest.mark.parametrize("flag", ["--label-routes", "--route=web=shop.test"])
@@ -257,3 +301,22 @@ async def test_forwardauth_becomes_the_routes_option(shop, flag):
     assert "Stack shop is up to date" in await shop.deploy(one_service("sso", SSO))
     await shop.deploy(one_service(""))
     assert shop.routes["shop.test"].forward_auth, "a file that omits a protection does not lift it"
+
+
+async def test_the_removal_of_the_service_that_is_asked_is_reported_with_cures_that_work(shop):
+    await shop.deploy(one_service("sso", SSO), "--label-routes")
+    output = await shop.run("service", "rm", "shop_sso")
+    assert "route shop.test asks service shop_sso about each request, and now answers 503" in output
+    [problem] = shop.problems
+    assert (problem.kind, problem.severity, problem.name) == ("forward-auth", "critical", "shop_web")
+    await shop.deploy(one_service("sso", SSO))
+    assert not shop.problems
+    (path := shop.team.directory / "compose.yaml").write_text(WITHOUT_SSO)
+    prune = ("stack", "deploy", "--resolve-image=never", "--prune", "-c", str(path), "shop")
+    code, output = await shop.team.run("docker", shop.team.admin, *prune)
+    assert (code, "requests get 503" in output) == (0, True), output
+    assert shop.routes["shop.test"].forward_auth
+    [problem] = shop.problems
+    command = problem.fix.partition(": swarmpy")[2].replace("URL HEADER...", "http://web/check Remote-User")
+    await shop.run(*shlex.split(command), "-d")
+    assert not shop.problems

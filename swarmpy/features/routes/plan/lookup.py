@@ -18,5 +18,5 @@ def route_for(state: ClusterState, reference: str) -> ServiceRoute | None:
     routes = cluster_routes(state)
     best = best_host(host, {one.route.host for one in routes})
     of_host = [one for one in routes if one.route.host == best]
-    matching = (one for one in of_host if path.startswith(f"{one.route.path.rstrip('/')}/"))
+    matching = (one for one in of_host if one.route.covers(path))
     return max(matching, key=lambda one: len(one.route.path), default=None)

@@ -172,7 +172,7 @@ class SimProxy:
     def _match(self, host: str, path: str) -> Backend | None:
         best = best_host(host, {route.host for one in self._backends() for route in one.routes})
         of_host = (one for one in self._backends() if any(route.host == best for route in one.routes))
-        matching = (one for one in of_host if f"{path}/".startswith(one.route.path.rstrip("/") + "/"))
+        matching = (one for one in of_host if one.route.takes(path))
         return max(matching, key=lambda one: len(one.route.path), default=None)
 
     async def _hold(self, host: str, path: str, *, preview: bool) -> tuple[Backend | None, str, bool]:

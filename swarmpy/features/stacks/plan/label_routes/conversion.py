@@ -21,6 +21,7 @@ from swarmpy.model.network import fixed
 from swarmpy.model.objects import RouteOptions, StackSettings
 from swarmpy.model.proxy_labels import protection
 from swarmpy.model.proxy_labels import services as proxies
+from swarmpy.model.proxy_labels.sites import Site
 from swarmpy.model.specs import ServiceSpec, compact_json, service_view
 from swarmpy.plan.allocator.attachments import PREDEFINED
 from swarmpy.plan.settings.routes import NO_SETTING, with_flags
@@ -99,8 +100,8 @@ class _Conversion:
         self._services = services
         self._views = {view.name: view for view in (service_view(compact_json(spec)) for spec in services)}
         others = (view for view in beside if view.name not in self._views)
-        found = proxies.read([*self._views.values(), *others])
-        self._sites = {name: found[name] for name in self._views if name in found}
+        self._found = proxies.read([*self._views.values(), *others])
+        self._sites = {name: self._found[name] for name in self._views if name in self._found}
         self._outcome = Outcome()
 
     def run(self) -> Outcome:
@@ -110,8 +111,9 @@ class _Conversion:
             self._remove_own_proxy()
             self._add_routes()
         siblings = [route for name in self._views for route in self._served(name)]
-        for name in self._sites:
-            self._protect(name, siblings)
+        for name in self._views:
+            if sites := proxies.sites_of(self._found, name, self._served(name)):
+                self._protect(name, sites, siblings)
         if self._inputs.choice:
             for spec in self._services:
                 self._remove_labels(spec)
@@ -223,11 +225,11 @@ class _Conversion:
         written = (*self._views[name].routes, *self._outcome.routes.get(name, ()))
         return list(({route.address: route for route in written} | flags).values())
 
-    def _protect(self, name: str, siblings: Sequence[Route]) -> None:
+    def _protect(self, name: str, sites: Sequence[Site], siblings: Sequence[Route]) -> None:
         before = routes.routes_of({routes.LABEL: self._inputs.running.get(name, "")})
         guard = Guard(
             name,
-            self._sites[name],
+            sites,
             self._inputs.skipped.get(name, ()),
             {route.address: route for route in before},
             checks_all=bool(self._inputs.choice),
@@ -240,7 +242,7 @@ class _Conversion:
         outcome.errors += ((name, text) for text in guard.errors)
         said = {warning for remarks in outcome.remarks.values() for warning in remarks.warnings}
         self._remark(name, warnings=(warning for warning in guard.warnings if warning not in said))
-        ports = {site.route.port for site in self._sites[name] if not site.route.redirect}
+        ports = {site.route.port for site in self._sites.get(name, ()) if not site.route.redirect}
         if self._inputs.choice and len(ports) == 1 and 0 not in ports:
             outcome.ports[name] = ports.pop()
 
@@ -250,14 +252,14 @@ class _Conversion:
         settings = self._inputs.settings
         setting = settings.routes.get(route.address, NO_SETTING)
         kept = settings.protections.get(route.address, {})
-        found: RouteOptions = {key: () for key in protection.KEYS if kept.get(key) == ()}
+        found: RouteOptions = {key: () for key in protection.CARRIED if kept.get(key) == ()}
         sources = [one for one in view.routes if one.address == route.address]
         if setting.replaces and not sources and len({one.host for one in view.routes}) == 1:
             above = routes.serving([one._replace(host=route.host) for one in view.routes], route)
             sources = [one for one in view.routes if above and one.path == above.path]
         for source in sources:
             found |= own_options(source, routes.lifts_of(view.labels)[source.address])
-        return found | {key: values for key, values in setting.options.items() if key in protection.KEYS}
+        return found | {key: values for key, values in setting.options.items() if key in protection.CARRIED}
 
     def _remove_labels(self, spec: Json) -> None:
         holders = (spec, spec.get("TaskTemplate", {}).get("ContainerSpec", {}))

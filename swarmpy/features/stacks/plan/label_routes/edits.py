@@ -25,10 +25,10 @@ def protected(
     added = [route for route in view.routes if route.address not in running]
     stack = view.labels.get(NAMESPACE_LABEL, "")
     is_left_out = any(route.is_private for route in running.values()) and bool(choice.stored(state, stack))
-    if not added or stack in state.clones or not (is_left_out or proxies.may_have_sites(text)):
+    if not added or stack in state.clones or not (stack or proxies.may_have_sites(text)):
         return text, [], {}
     specs = (running_specs(state, stack) if stack else {}) | {view.name: view}
-    sites = proxies.read(specs.values()).get(view.name)
+    sites = proxies.sites_of(proxies.read(specs.values()), view.name, view.routes)
     source = "its labels" if sites else "the service's other routes"
     if not sites and is_left_out:  # of the labels, only the protection that they gave the routes remains
         sites = [Site(view.name, route) for route in running.values()]
@@ -46,7 +46,9 @@ def protected(
     for address, options in guard.protections.items():
         wanted = routes.parse_route(address)
         above = routes.serving(view.routes, wanted) or wanted
-        base = above._replace(path=wanted.path, strip_path=above.strip_path and above.path == wanted.path)
+        base = above._replace(host=wanted.host, path=wanted.path)
+        if above.path != wanted.path:
+            base = base._replace(strip_path=False, match=())
         result[address] = with_options(base, options)
         if given := [key for key, values in options.items() if values]:
             command = protection.skip_command(view.name, given)

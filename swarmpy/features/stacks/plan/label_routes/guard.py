@@ -5,8 +5,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from swarmpy.model.labels import routes
-from swarmpy.model.labels.routes import Route
+from swarmpy.model.labels.routes import MATCH, Route
 from swarmpy.model.objects import RouteOptions, StackSettings
 from swarmpy.model.proxy_labels import protection
 from swarmpy.model.proxy_labels.sites import Gap, Site
@@ -42,26 +41,16 @@ class Guard:
         for demand in protection.demands(route, siblings, self.sites, self.skipped):
             address = demand.route.address
             is_below = address != route.address
-            present = protection.values_of(self.running.get(address, demand.route))
+            present = protection.values_of(self.running.get(address, demand.route), protection.CARRIED)
             found: RouteOptions = {key: () for key, values in own.items() if not values and not is_below}
             for key, values in demand.options.items():
-                is_settled = key in own and not (is_below and own[key])
+                is_settled = key in own and not (is_below and (own[key] or key == MATCH))
                 if (is_checked or key in present) and not is_settled:
                     found[key] = values
             if found:
                 self.protections[address] = found
-            if is_checked and not own:
+            if is_checked and own.keys().isdisjoint(protection.KEYS):
                 self.gaps |= {gap: address for gap in demand.gaps if gap not in self.gaps}
-            if demand.options and demand.route.path != "/" and address not in self.running:
-                self._warn_of_prefix(demand.route, siblings)
-
-    def _warn_of_prefix(self, route: Route, siblings: Sequence[Route]) -> None:
-        above = routes.serving([one for one in siblings if one.address != route.address], route)
-        if above is not None and not above.is_protected:
-            self.warnings.append(
-                f"route {route.address} protects that path and those below it. Unlike in the other proxy, "
-                f"that does not include {route.path}.php or {route.path.upper()}: give such a path a route"
-            )
 
     @property
     def errors(self) -> list[str]:
@@ -76,7 +65,9 @@ class Guard:
 
 def own_options(route: Route, lifts: Iterable[str]) -> RouteOptions:
     """Return `own` for a route whose text names these lifts."""
-    return {key: () for key in lifts if key in protection.KEYS} | protection.values_of(route)
+    return {key: () for key in lifts if key in protection.CARRIED} | protection.values_of(
+        route, protection.CARRIED
+    )
 
 
 def with_protections(settings: StackSettings, found: Mapping[str, RouteOptions]) -> StackSettings:
