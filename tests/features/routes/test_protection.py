@@ -38,6 +38,7 @@ LOOSER = [
     ("allow=10.0.0.0/8", "allow=10.0.0.0/8,allow=fd00::/8", "allow is wider"),
     ("deny=10.0.0.0/8", "compress=true", "deny is dropped"),
     ("deny=10.0.0.0/8", "deny=10.0.0.0/9", "deny is narrower"),
+    ("match=prefix", "compress=true", "match is dropped"),
     ("max-requests=8", "compress=true", "max-requests is dropped"),
     ("tls=auto", "tls=off", "tls is off"),
     ("compress=true", "compress=true,dotfiles=true", "dotfiles is on"),
