@@ -70,17 +70,14 @@ def test_a_clone_has_the_data_and_runs_a_migration_only_when_that_changes():
 def test_a_clone_has_the_protections_that_an_update_gave_its_source():
     async def script(cluster):
         await cluster.deploy("shop")
-        host = cluster.view("shop_web").routes[0].host
-        added = (
-            f"--route-add {host},deny=192.0.2.1 --route-add {host}/admin,port=80,tls=off,allow=192.0.2.0/24"
-        )
-        await cluster.cli(f"service update {added},match=prefix shop_web")
+        for text in (",deny=192.0.2.1", "/admin,port=80,tls=off,allow=192.0.2.0/24,match=prefix"):
+            await cluster.cli(f"service update --route-add shop.test{text} shop_web")
         await cluster.cli(CLONE)
         for _ in range(2):
             found = cluster.view("staging_web").routes
             assert {one.path: (one.deny, one.allow, one.match, len(one.basic_auth)) for one in found} == {
                 "/": (("192.0.2.1/32",), (), (), 1),
-                "/admin": ((), ("192.0.2.0/24",), ("prefix",), 1),
+                "/admin": (("192.0.2.1/32",), ("192.0.2.0/24",), ("prefix",), 1),
             }
             await cluster.deploy("staging")
 
