@@ -42,6 +42,7 @@ from swarmpy.model.objects import (
     SnapshotSettings,
     StackSettings,
     Takeover,
+    TakeoverChore,
     TakeoverPhase,
     Task,
     TaskStatus,
@@ -845,6 +846,9 @@ class AdvanceTakeover(Command, frozen=True, kw_only=True, tag="advance-takeover"
     snapshot: str = ""
     """The ID of the snapshot that the phase has taken. In a return, the phase then goes on."""
     lacks: tuple[str, ...] = ()
+    down: tuple[str, ...] = ()
+    """The project's services that did not start again or, in `trial`, that cannot."""
+    chore: TakeoverChore | None = None
 
 
 class HandBack(Command, frozen=True, kw_only=True, tag="hand-back"):

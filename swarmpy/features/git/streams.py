@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
 
 import msgspec
 
@@ -135,8 +134,7 @@ class CommitPlanner:
                 self._build,
                 (self.labels.outcome, predecessor),
             )
-            survey = await inspect_sources(self._open_stream, self._state(), stack)
-            survey = replace(survey, local_node=predecessor.node_id)
+            survey = predecessor.surveyed(await inspect_sources(self._open_stream, self._state(), stack))
             state = predecessor.without(self._state())
             self.stack_settings = stack.settings
             steps = deployment.plan(state, stack, seed, survey, self._admit)

@@ -26,6 +26,7 @@ Json = dict[str, Any]
 MAX_NAMED_FILES = 3
 MAX_FOLDER_BYTES = 32 << 20
 _DELETED = 2
+_NO_NETWORK = "0" * 64
 _INIT_PATHS = ("/sbin/docker-init", "/usr/sbin/docker-init")
 """Where the Engine mounts its own program, without listing that."""
 _NETWORK_FIELDS = ("Name", "Driver", "Internal", "Attachable", "EnableIPv4", "EnableIPv6", "IPAM", "Options")
@@ -182,6 +183,7 @@ class EngineProjects:
         }
         return Details(
             number=int(number) if number.isdecimal() else 1,
+            is_restarting=item["State"]["Restarting"],
             compose_files=tuple(
                 posixpath.relpath(posixpath.join(directory, one), directory) for one in files
             ),
@@ -235,11 +237,13 @@ class EngineProjects:
     async def create_networks(self, project: OldProject) -> None:
         """Create the project's networks."""
         for name, text in project.networks.items():
-            network = await self._get("networks", name)
-            if network is None:
+            if await self._get("networks", name) is None:
                 await self._create_network(json.loads(text))
-            elif _label(network.get("Labels"), "project") != project.name:
-                raise EngineError(f"the stack's network {name} has not been removed yet", conflict=True)
+
+    async def has_other_network(self, project: OldProject) -> bool:
+        """Return whether the stack still has one of the networks' names."""
+        found = [await self._get("networks", name) for name in project.networks]
+        return any(_label(one.get("Labels"), "project") != project.name for one in found if one)
 
     async def _create_network(self, body: Json) -> None:
         """Keep its subnet, unless another network has taken that meanwhile."""
@@ -248,8 +252,8 @@ class EngineProjects:
         except EngineError:
             await self._client.request("POST", "/networks/create", body=body | {"IPAM": {}})
 
-    async def start(self, container: OldContainer) -> None:
-        """Connect a container, and start it."""
+    async def reconnect(self, container: OldContainer, *, is_blocked: bool) -> None:
+        """Replace a stopped container's endpoints. The Engine goes by a network's ID if it has one."""
         item = await self._client.request("GET", f"/containers/{container.id}/json")
         if item["State"]["Running"]:
             return
@@ -259,10 +263,12 @@ class EngineProjects:
                 await self._client.request(
                     "POST", f"/networks/{name}/disconnect", body=body | {"Force": True}
                 )
-            body["EndpointConfig"] = json.loads(settings)
+            body["EndpointConfig"] = {"NetworkID": _NO_NETWORK} if is_blocked else json.loads(settings)
             await self._client.request("POST", f"/networks/{name}/connect", body=body)
-        if container.is_running:
-            await self._client.request("POST", f"/containers/{container.id}/start")
+
+    async def start(self, container_id: str) -> None:
+        """Start a container."""
+        await self._client.request("POST", f"/containers/{container_id}/start")
 
     async def is_starting(self, container_id: str) -> bool:
         """Return whether the container's health check has no result yet."""

@@ -81,11 +81,26 @@ class TakeoverPart(AgentPart):
                     await self._stop(step)
                 case "start":
                     await self._start(step)
+                case "unblock" | "block":
+                    if step.action == "unblock":
+                        await self._check_networks(step.project)
+                    for container in await self._present(step.project):
+                        await self._projects.reconnect(container, is_blocked=step.action == "block")
+                case "resume":
+                    await _all(map(self._resume, await self._present(step.project)))
                 case "expire":
                     for container in step.project.containers:
                         if not await self._projects.remove_unused(container.id):
                             logger.info("old container kept: container=%s", container.name)
         logger.info("take-over step ended: step=%s project=%s", step.action, step.project.name)
+
+    async def _present(self, project: OldProject) -> list[OldContainer]:
+        keys = await self._projects.container_ids(project.name)
+        return [one for one in project.containers if one.id in keys]
+
+    async def _check_networks(self, project: OldProject) -> None:
+        if await self._projects.has_other_network(project):
+            raise FailedPrecondition("the node has yet to remove the stack's networks")
 
     async def _stop(self, step: Step) -> None:
         project = step.project
@@ -102,20 +117,26 @@ class TakeoverPart(AgentPart):
         """Start all that can start, and then raise the first error. One that Compose has replaced is gone."""
         project = step.project
         self._restarted[project.name] = step.release_id
-        present = await self._projects.container_ids(project.name)
+        present = await self._present(project)
+        await self._check_networks(project)
         await self._projects.create_networks(project)
         earlier: list[OldContainer] = []
         errors: list[BaseException] = []
         for stage in _by_stage(project):
             await self._await_health(earlier)
-            earlier = [one for one in stage if one.id in present]
+            earlier = [one for one in stage if one in present]
             results = await asyncio.gather(*map(self._revive, earlier), return_exceptions=True)
             errors += filter(None, results)
         if errors:
             raise errors[0]
 
     async def _revive(self, container: OldContainer) -> None:
-        await self._projects.start(container)
+        await self._projects.reconnect(container, is_blocked=False)
+        await self._resume(container)
+        if container.is_running:
+            await self._projects.start(container.id)
+
+    async def _resume(self, container: OldContainer) -> None:
         await self._projects.set_restart(container.id, container.restart, container.max_restarts)
 
     async def _await_health(self, containers: list[OldContainer]) -> None:

@@ -3,7 +3,7 @@
 A take-over has routes of its own, and no field, because an older daemon would ignore that and deploy.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 import msgspec
 from aiohttp import web
@@ -11,14 +11,17 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import UNAUDITED
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.host_ports import state_without
 from swarmpy.api.router import Route
+from swarmpy.features.images.port import BlobStore
+from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.stacks.api.handlers import StacksApi
 from swarmpy.features.stacks.plan.deploy import StackError
 from swarmpy.features.stacks.plan.predecessor import Predecessor, project_nodes
 from swarmpy.features.takeover.plan import phases
-from swarmpy.features.takeover.streams import check_containers, find_project
+from swarmpy.features.takeover.streams import check_containers, check_data, find_project
 from swarmpy.model.commands import HandBack
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.ids import SHORT_ID_LENGTH
@@ -26,6 +29,7 @@ from swarmpy.model.objects import Takeover
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.volumes.saved import restore_command
 from swarmpy.state.cluster_state import ClusterState
 
 _PATH = "/swarmpy/v1/stacks/{name}"
@@ -37,6 +41,10 @@ class _HandBackBody(msgspec.Struct, frozen=True, rename="pascal", forbid_unknown
 
 class TakeoverApi(StacksApi):
     """Deploys a new stack in the place of a Compose project, and gives that its place again."""
+
+    def __init__(self, context: ApiContext, blobs: BlobStore | None, restic: Callable[[], Restic]) -> None:
+        super().__init__(context, blobs)
+        self._restic = restic
 
     def routes(self) -> list[Route]:
         """Declare the routes."""
@@ -71,8 +79,10 @@ class TakeoverApi(StacksApi):
         state = await control.read_state()
         with plain_errors():
             takeover = phases.find(state, request.match_info["name"])
-            if takeover.phase in ("trial", "done", "failed"):
+            if takeover.can_be_handed_back:
                 await check_containers(control.open_stream, state, takeover, with_data=params.data)
+                if params.data and takeover.snapshot and not takeover.lacks:
+                    await check_data(self._restic(), state, takeover)
             await self._context.submit(HandBack(stack=takeover.id, with_data=params.data))
         return await self.inspect(request)
 
@@ -80,6 +90,7 @@ class TakeoverApi(StacksApi):
 def _summary(state: ClusterState, takeover: Takeover) -> render.Json:
     release = state.releases.get(takeover.release_id)
     is_measured = 0 < takeover.stopped_at <= takeover.served_at
+    replaced = [(name, takeover.node_id) for name in takeover.data if takeover.replaced]
     return {
         "phase": takeover.phase,
         "error": takeover.error,
@@ -94,6 +105,10 @@ def _summary(state: ClusterState, takeover: Takeover) -> render.Json:
         "reason": takeover.reason,
         "restores_data": takeover.restores_data,
         "replaced": takeover.replaced[:SHORT_ID_LENGTH],
+        "restore_commands": [
+            restore_command(state, key, takeover.replaced, overwrite=True) for key in replaced
+        ],
+        "down": takeover.down,
         "expires_at": render.timestamp(takeover.since + phases.LIFETIME) if takeover.has_ended else None,
         "containers": [{"name": one.name, "files": one.files} for one in takeover.project.containers],
     }

@@ -44,7 +44,7 @@ class Takeovers(Feature):
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers of `--take-over` and `stack hand-back`."""
-        return [TakeoverApi(api, self._blobs)]
+        return [TakeoverApi(api, self._blobs, lambda: self._restic().in_cluster(api.unfiltered_control))]
 
 
 async def _drive(leader: LeaderContext, restic: Callable[[], Restic]) -> None:

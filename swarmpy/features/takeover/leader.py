@@ -12,18 +12,16 @@ from swarmpy.features.snapshots.leader.restore_source import staged
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.stacks.plan.releases import steps
 from swarmpy.features.takeover.plan import phases
-from swarmpy.features.takeover.streams import saved_volumes
+from swarmpy.features.takeover.streams import inspect, removed, saved_data
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceTakeover, CreateService
 from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
-from swarmpy.model.ids import SHORT_ID_LENGTH
-from swarmpy.model.objects import Node, SnapshotScope, Takeover
+from swarmpy.model.objects import Node, SnapshotScope, Takeover, TakeoverChore
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.images import PREPARE, PrepareParams
-from swarmpy.model.streams.takeovers import STEP, Step
+from swarmpy.model.streams.takeovers import STEP, Action, Step
 from swarmpy.model.streams.volumes import ImportParams
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.sources import restore_from
 from swarmpy.plan.volumes import saved
 from swarmpy.plan.volumes.mounts import node_name
@@ -47,22 +45,30 @@ REPORT_TIMEOUT = 30.0
 
 
 def _concerns(old: ClusterState, new: ClusterState) -> bool:
-    return old.takeovers is not new.takeovers or old.releases is not new.releases
+    if old.takeovers is not new.takeovers:
+        return True
+    pairs = ((old.releases, new.releases), (old.networks, new.networks), (old.services, new.services))
+    awaits_compose = old.nodes is not new.nodes and any(one.phase == "removed" for one in new.takeovers)
+    return awaits_compose or (bool(new.takeovers.rows) and any(one is not other for one, other in pairs))
 
 
 async def drive(leader: LeaderContext, restic: Restic) -> None:
     """Run a job for each phase that is due, until cancelled."""
-    jobs: dict[tuple[str, str, int], asyncio.Task[None]] = {}
+    jobs: dict[tuple[str, str, int, str, bool], asyncio.Task[None]] = {}
     with leader.watch(_concerns) as watch:
         async with TaskGroup() as group:
             while True:
                 state, now = watch.read(), leader.now()
-                due = (one for one in state.takeovers if phases.is_due(now, state, one))
-                wanted = {(one.id, one.phase, one.since): one for one in due}
+                wanted = {}
+                for one in state.takeovers:
+                    chore = phases.chore(now, state, one)
+                    if chore or phases.is_due(state, one):
+                        key = one.id, one.phase, one.since, chore or "", phases.is_cancelled(state, one)
+                        wanted[key] = _Phase(leader, restic, one, chore)
                 for key in sorted(jobs.keys() - wanted.keys()):
                     jobs.pop(key).cancel()
                 for key in sorted(wanted.keys() - jobs.keys()):
-                    jobs[key] = group.create_task(_Phase(leader, restic, wanted[key]).run())
+                    jobs[key] = group.create_task(wanted[key].run())
                 ends = (one.since + phases.LIFETIME for one in state.takeovers if one.has_ended)
                 await watch.wait(min(((end - now) / SECOND for end in ends if end > now), default=None))
 
@@ -70,11 +76,15 @@ async def drive(leader: LeaderContext, restic: Restic) -> None:
 class _Phase:
     """One phase of a take-over, which is tried until it has ended."""
 
-    def __init__(self, leader: LeaderContext, restic: Restic, takeover: Takeover) -> None:
+    def __init__(
+        self, leader: LeaderContext, restic: Restic, takeover: Takeover, chore: TakeoverChore | None
+    ) -> None:
         self._leader = leader
         self._restic = restic
         self._takeover = takeover
-        self._done = AdvanceTakeover(stack=takeover.id, release_id=takeover.release_id, phase=takeover.phase)
+        self._done = AdvanceTakeover(
+            stack=takeover.id, release_id=takeover.release_id, phase=takeover.phase, chore=chore
+        )
 
     async def run(self) -> None:
         waited, delay = 0.0, FIRST_RETRY
@@ -103,6 +113,10 @@ class _Phase:
         takeover, state = self._takeover, self._leader.state
         if takeover.node_id not in state.nodes:
             return replace(self._done, error="its node was removed", gives_up=True)
+        if phases.is_cancelled(state, takeover):
+            return self._done
+        if self._done.chore and takeover.phase != "returned":
+            await self._step(self._done.chore)
         match takeover.phase:
             case "preparing":
                 await self._prepare()
@@ -110,15 +124,38 @@ class _Phase:
                 await self._step("stop")
             case "saving":
                 return await self._save()
+            case "trial" if phases.has_failed(state, takeover):
+                found = await inspect(self._leader.open_stream, self._node(), takeover.id)
+                return replace(self._done, down=tuple(one.service for one in removed(takeover, found)))
             case "returning":
-                await self._leader.wait_until(lambda now: phases.has_stopped(now, takeover))
+                await self._await_tasks()
                 if takeover.restores_data:
                     await _Return(self._leader, self._done).restore(self._restic, self._node())
             case "restarting":
                 await self._step("start")
-            case "done" | "failed" if history.service_names(state, takeover.id):
-                await self._step("expire")  # without the stack, they may be all that leads to the data
+                return replace(self._done, down=await self._not_running())
         return self._done
+
+    async def _await_tasks(self) -> None:
+        """Wait until the stack's tasks have stopped. Raises Unavailable while one's node is down."""
+
+        def lost(state: ClusterState) -> list[str]:
+            nodes = {task.node_id for task in phases.stopping_tasks(state, self._takeover)}
+            return sorted(node_name(state, key) for key in nodes if not is_reachable(state.nodes.get(key)))
+
+        await self._leader.wait_until(
+            lambda state: lost(state) or not any(phases.stopping_tasks(state, self._takeover))
+        )
+        if names := lost(self._leader.state):
+            raise Unavailable(f"node {names[0]} is down, and the stack's task there may still write")
+
+    async def _not_running(self) -> tuple[str, ...]:
+        """Return the project's services that ran before the take-over, and have no running container."""
+        await asyncio.sleep(phases.SETTLE_TIME / SECOND)
+        found = await inspect(self._leader.open_stream, self._node(), self._takeover.id)
+        steady = (one for one in found.project.containers if not found.details[one.id].is_restarting)
+        before = {one.service for one in self._takeover.project.containers if one.is_running}
+        return tuple(sorted(before - {one.service for one in steady if one.is_running}))
 
     def _node(self) -> Node:
         node = self._leader.state.nodes.get(self._takeover.node_id)
@@ -126,7 +163,7 @@ class _Phase:
             raise Unavailable(f"node {node_name(self._leader.state, self._takeover.node_id)} is down")
         return node
 
-    async def _step(self, action: Literal["bind", "stop", "start", "expire"]) -> None:
+    async def _step(self, action: Action) -> None:
         takeover = self._takeover
         folders = {one.name: one.folder for one in takeover.volumes if one.folder}
         step = Step(action=action, release_id=takeover.release_id, project=takeover.project, folders=folders)
@@ -203,11 +240,8 @@ class _Return(Replacement):
         takeover = self._leader.state.takeovers[self._done.stack]
         key = takeover.snapshot
         await self._leader.wait_until(lambda state: key not in state.snapshots or state.snapshots[key].ended)
-        entries = await saved_volumes(restic, self._leader.state, key)
-        if lacking := [name for name in takeover.data if name not in entries]:
-            raise FailedPrecondition(f"snapshot {key[:SHORT_ID_LENGTH]} no longer has {', '.join(lacking)}")
         parts = []
-        for entry in (entries[name] for name in takeover.data):
+        for entry in await saved_data(restic, self._leader.state, takeover):
             restore = restore_from(entry, takeover.release_id)
             target = ImportParams(name=entry.name, overwrite=True, labels=entry.labels, size=entry.size)
             parts.append(Part(entry.name, node, staged(self._leader, restic, node, restore, target)))
@@ -218,7 +252,8 @@ class _Return(Replacement):
             reason="replaced", stack=self._done.stack, volumes=tuple(one.key for one in parts)
         )
         kept = await kept_data.keep(self._leader, scope)
-        if kept.errors:
-            raise FailedPrecondition(kept.warnings[-1])
-        if kept.volumes:
-            await self._leader.submit(replace(self._done, snapshot=kept.id))
+        stored = {one.name for one in kept.volumes}
+        for part in (one for one in parts if one.name not in stored):
+            reason = kept.errors.get(part.key, "snapshots are off, or leave it out")
+            raise FailedPrecondition(saved.without_snapshot(self._leader.state, part.key, reason))
+        await self._leader.submit(replace(self._done, snapshot=kept.id))

@@ -28,10 +28,16 @@ class Projects(Protocol):
         """Remove a network that Compose has created, if it exists."""
 
     async def create_networks(self, project: OldProject) -> None:
-        """Create the project's networks, unless they exist. It is an error while another has the name."""
+        """Create the project's networks, unless they exist."""
 
-    async def start(self, container: OldContainer) -> None:
-        """Connect a stopped container to the networks as they are now, and start it if it was running."""
+    async def reconnect(self, container: OldContainer, *, is_blocked: bool) -> None:
+        """Have a stopped container join its networks by name when it starts, or else fail to start."""
+
+    async def has_other_network(self, project: OldProject) -> bool:
+        """Return whether a network that is not the project's has the name of one that is."""
+
+    async def start(self, container_id: str) -> None:
+        """Start a container."""
 
     async def is_starting(self, container_id: str) -> bool:
         """Return whether the container runs, and its health check has no result yet."""

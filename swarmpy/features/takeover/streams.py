@@ -4,17 +4,17 @@ from collections.abc import Collection
 
 import msgspec
 
-from swarmpy.features.snapshots.plan.uploads import rest_id
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
 from swarmpy.features.takeover.plan.proposal import Project, node_of
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.objects import Node, Takeover
+from swarmpy.model.ids import SHORT_ID_LENGTH
+from swarmpy.model.objects import Node, OldContainer, Takeover
 from swarmpy.model.snapshots import SavedVolume, host_of
 from swarmpy.model.streams.takeovers import INSPECT, Found, Query
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.releases import local_copies
-from swarmpy.plan.volumes.saved import repositories
+from swarmpy.plan.volumes.saved import repositories, rest_id
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, call_node
 from swarmpy.streams.fan_out import ask_each
@@ -61,20 +61,34 @@ async def check_containers(
     stack = takeover.id
     if (node := state.nodes.get(takeover.node_id)) is None:
         raise FailedPrecondition(f"the node of project {stack} has left the cluster")
-    present = (await inspect(open_stream, node, stack)).project.containers
-    if with_data and any(one.is_running for one in present):
+    found = await inspect(open_stream, node, stack)
+    if with_data and any(one.is_running for one in found.project.containers):
         raise FailedPrecondition(f"project {stack} runs on that data: run 'docker compose stop' first")
-    keys = {one.id for one in present}
-    if gone := [one.name for one in takeover.project.containers if one.is_running and one.id not in keys]:
+    if gone := removed(takeover, found):
         raise FailedPrecondition(
-            f"container {gone[0]} was removed or replaced. To leave the cluster, run 'swarmpy stack rm "
-            f"{stack}', and then 'docker compose up -d --force-recreate' on node {node.hostname}"
+            f"container {gone[0].name} was removed or replaced. To leave the cluster, run 'swarmpy stack rm "
+            f"{stack}', and then 'docker compose up -d' on node {node.hostname}"
         )
 
 
-async def saved_volumes(restic: Restic, state: ClusterState, snapshot_id: str) -> dict[str, SavedVolume]:
-    """Return by name what a snapshot has, be it stored or still local. Raises FailedPrecondition."""
-    keys = {snapshot_id, rest_id(snapshot_id)}
+def removed(takeover: Takeover, found: Found) -> list[OldContainer]:
+    """Return the containers that the take-over has stopped, and that no longer exist."""
+    return [one for one in takeover.project.containers if one.is_running and one.id not in found.details]
+
+
+async def check_data(restic: Restic, state: ClusterState, takeover: Takeover) -> None:
+    """Raise FailedPrecondition rather than remove a stack whose data cannot be stored and then replaced."""
+    try:
+        if require_cluster(state).snapshots is None:
+            raise FailedPrecondition("snapshots are off, so the data that it replaces could not be kept")
+        await saved_data(restic, state, takeover)
+    except FailedPrecondition as error:
+        raise FailedPrecondition(f"{error.message}: repair that, or leave out --data") from None
+
+
+async def saved_data(restic: Restic, state: ClusterState, takeover: Takeover) -> list[SavedVolume]:
+    """Return the project's data in its snapshot, be that stored or still local. Raises FailedPrecondition."""
+    keys = {takeover.snapshot, rest_id(takeover.snapshot)}
     local = (run for run in state.snapshots if run.id in keys and run.local_keys)
     found = {one.name: one for run in local for one in local_copies.manifest_of(state, run).volumes}
     try:
@@ -86,4 +100,7 @@ async def saved_volumes(restic: Restic, state: ClusterState, snapshot_id: str) -
     except ResticError as error:
         if not found:
             raise FailedPrecondition(f"the snapshot cannot be read: {error}") from None
-    return found
+    if lacking := [name for name in takeover.data if name not in found]:
+        key = takeover.snapshot[:SHORT_ID_LENGTH]
+        raise FailedPrecondition(f"snapshot {key} no longer has {', '.join(lacking)}")
+    return [found[name] for name in takeover.data]

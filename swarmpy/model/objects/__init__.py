@@ -107,7 +107,14 @@ from swarmpy.model.objects.stack_settings import (
     RouteSetting,
     StackSettings,
 )
-from swarmpy.model.objects.takeovers import AdoptedVolume, OldContainer, OldProject, Takeover, TakeoverPhase
+from swarmpy.model.objects.takeovers import (
+    AdoptedVolume,
+    OldContainer,
+    OldProject,
+    Takeover,
+    TakeoverChore,
+    TakeoverPhase,
+)
 from swarmpy.model.objects.tasks import (
     ADOPTED,
     ADOPTED_LABEL,
@@ -269,6 +276,7 @@ __all__ = [
     "StoredValue",
     "Subnet",
     "Takeover",
+    "TakeoverChore",
     "TakeoverPhase",
     "Task",
     "TaskHealth",

@@ -6,8 +6,20 @@ from swarmpy.model.codec import StrictStruct
 from swarmpy.model.objects.base import Object
 
 TakeoverPhase = Literal[
-    "preparing", "stopping", "saving", "trial", "done", "failed", "returning", "restarting", "returned"
+    "preparing",
+    "stopping",
+    "saving",
+    "trial",
+    "done",
+    "failed",
+    "removed",
+    "returning",
+    "restarting",
+    "returned",
 ]
+
+TakeoverChore = Literal["unblock", "block", "resume", "expire"]
+"""What is done to the old containers after a take-over has ended."""
 
 
 class OldContainer(StrictStruct, frozen=True, kw_only=True):
@@ -80,11 +92,18 @@ class Takeover(Object, frozen=True, kw_only=True, tag="takeover"):
     restores_data: bool = False
     replaced: str = ""
     """The ID of the snapshot that has the data which the return replaces."""
+    down: tuple[str, ...] = ()
+    """After a return, the project's services that ran before and do not now."""
 
     @property
     def has_ended(self) -> bool:
-        """Whether nothing more happens unasked, until the old containers expire."""
-        return self.phase in ("done", "failed", "returned")
+        """Whether the take-over, or its return, is over."""
+        return self.phase in ("done", "failed", "removed", "returned")
+
+    @property
+    def can_be_handed_back(self) -> bool:
+        """Whether the old containers are stopped, and nothing is on its way to start them."""
+        return self.phase in ("trial", "done", "failed", "removed")
 
     @property
     def precedes_release(self) -> bool:

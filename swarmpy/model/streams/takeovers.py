@@ -5,10 +5,13 @@ from typing import Annotated, Literal
 import msgspec
 
 from swarmpy.model.calls import Done, NodeCall
-from swarmpy.model.objects import OldProject
+from swarmpy.model.objects import OldProject, TakeoverChore
 
 MAX_CONTAINERS = 200
 MAX_FOLDER_FILES = 300
+
+
+Action = Literal["bind", "stop", "start", TakeoverChore]
 
 
 class FoundMount(msgspec.Struct, frozen=True, kw_only=True):
@@ -26,6 +29,7 @@ class Details(msgspec.Struct, frozen=True, kw_only=True):
     """What a stack is compared with. Its values may be secrets, so it is never stored."""
 
     number: int = 1
+    is_restarting: bool = False
     compose_files: tuple[str, ...] = ()
     """Relative to the project's folder."""
     env: dict[str, str] = {}
@@ -69,9 +73,9 @@ class Query(msgspec.Struct, frozen=True):
 
 
 class Step(msgspec.Struct, frozen=True, kw_only=True):
-    """Each action may be repeated. `bind` creates the volumes `folders`, and `expire` removes containers."""
+    """Each action may be repeated. `bind` creates the volumes `folders`."""
 
-    action: Literal["bind", "stop", "start", "expire"]
+    action: Action
     release_id: str
     project: OldProject
     folders: dict[str, str] = {}

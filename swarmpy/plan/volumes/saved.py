@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 from msgspec.structs import replace
 
-from swarmpy.model.ids import SHORT_ID_LENGTH
+from swarmpy.model.ids import SHORT_ID_LENGTH, derive_id
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Repository, Snapshot, Volume, VolumeSnapshot
 from swarmpy.model.specs import SECOND
@@ -48,6 +48,11 @@ def history(state: ClusterState, *, scoped: bool = False) -> list[Snapshot]:
         (one for one in state.snapshots if scoped or not one.scope),
         key=lambda item: (item.created_at, item.id),
     )
+
+
+def rest_id(snapshot_id: str) -> str:
+    """Return the ID under which the rest of a snapshot's local copies is stored, once it has been split."""
+    return derive_id(snapshot_id, "rest")
 
 
 def latest_stored(state: ClusterState) -> Snapshot | None:

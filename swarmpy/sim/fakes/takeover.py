@@ -93,10 +93,16 @@ class SimProjects:
     async def create_networks(self, project: OldProject) -> None:
         """Do nothing."""
 
-    async def start(self, container: OldContainer) -> None:
-        """Start a container if it was running."""
-        if container.is_running:
-            await self._engine.start(container.id)
+    async def has_other_network(self, project: OldProject) -> bool:
+        """Return False."""
+        return False
+
+    async def reconnect(self, container: OldContainer, *, is_blocked: bool) -> None:
+        """Do nothing."""
+
+    async def start(self, container_id: str) -> None:
+        """Start a container."""
+        await self._engine.start(container_id)
 
     async def is_starting(self, container_id: str) -> bool:
         """Return whether the container's health check has no result yet."""

@@ -1,5 +1,8 @@
 """A Compose project on a simulated node, for tests that run the real CLI in virtual time."""
 
+import asyncio
+
+from swarmpy.sim.fakes.engine import SimEngine
 from swarmpy.sim.fakes.takeover import restart_policy
 
 FILE = {
@@ -45,7 +48,10 @@ class Project:
 
     def add(self, service, image, mounts, env=(), depends_on=""):
         labels = {"project": "shop", "service": service, "depends_on": depends_on}
-        volumes = [{"Type": "volume", "Source": name, "Target": path} for path, name in mounts.items()]
+        volumes = [
+            {"Type": "bind" if name.startswith("/") else "volume", "Source": name, "Target": path}
+            for path, name in mounts.items()
+        ]
         config = {
             "Image": image,
             "Env": list(env),
@@ -58,10 +64,20 @@ class Project:
         dockerd.start(key)
         return key
 
+    async def stop(self):
+        for key in self.ids.values():
+            await SimEngine(self.machine.dockerd).stop(key, 10)
+        await asyncio.sleep(5)
+
+    async def start(self):
+        for key in self.ids.values():
+            self.machine.dockerd.start(key)
+        await asyncio.sleep(5)
+
     def _on_start(self, container):
         self.events.append(f"start {container.name.partition('.')[0]}")
         for other in self.machine.dockerd.all_containers:
-            if other.state == "running" and bool(other.task_id) != bool(container.task_id):
+            if other.state == "running" and {other.name[:5], container.name[:5]} == {"shop-", "shop_"}:
                 self.site.sim.report_violation("one-of-two", f"{container.name} starts beside {other.name}")
         if container.task_id:
             for name in container.written_volumes:

@@ -20,10 +20,12 @@ SERVE = """trap 'exit 0' TERM
 nc -ll -p 80 -e sh /bin/write &
 wait
 """
-WRITE = """read -r row
+WRITE = """read -r _ path _
+row=${path#/}
+while read -r header && [ ${#header} -gt 1 ]; do :; done
 [ "$(echo "$row" | nc db 5432)" = stored ] || exit
 for folder in /uploads /cache /state; do echo "$row" >>$folder/rows; done
-echo "ok $SECRET"
+printf 'HTTP/1.0 200 OK\\r\\n\\r\\nok %s' "$SECRET"
 """
 BROKEN = "for folder in /uploads /cache /state; do echo damaged >$folder/rows; done; exit 1\n"
 """A migration that fails half way."""
@@ -64,10 +66,12 @@ class Server:
             "site.conf": "title=Shop\n",
         }
         folder.mkdir(parents=True)
-        if node != "w1":  # nodes share the host's files, so w1 would seem to have a second copy of the data
-            hiding = ["mount", "-t", "tmpfs", "hidden", str(folder)]
-            labs.run_on_node(cluster.lab, "w1", hiding).check_returncode()
         self.write(self.files | {".env": "SECRET='s3$cret'\n"})
+
+    def hide_from(self, node: str) -> None:
+        """Nodes share the host's files, so each seems to have a copy of the data."""
+        hiding = ["mount", "-t", "tmpfs", "hidden", str(self.folder)]
+        labs.run_on_node(self.cluster.lab, node, hiding).check_returncode()
 
     def write(self, files: dict[str, str]) -> None:
         for name, text in files.items():
@@ -128,7 +132,7 @@ class Server:
 
     def await_rows(self) -> None:
         count = len(self.acknowledged)
-        wait_until(lambda: len(self.acknowledged) > count + 2, 60, "more rows are acknowledged")
+        wait_until(lambda: len(self.acknowledged) > count + 2, 120, "more rows are acknowledged")
 
     @contextmanager
     def client(self) -> Iterator[None]:
@@ -141,10 +145,10 @@ class Server:
                 number += 1
                 with (
                     suppress(OSError),
-                    socket.create_connection((lab.node(self.node).address, self.port), 1) as one,
+                    socket.create_connection((lab.node(self.node).address, self.port), 3) as one,
                 ):
-                    one.sendall(b"%d\n" % number)
-                    if one.recv(100) == b"ok s3$cret\n":
+                    one.sendall(b"GET /%d HTTP/1.0\r\nHost: site.test\r\n\r\n" % number)
+                    if b"".join(iter(lambda: one.recv(1000), b"")).endswith(b"ok s3$cret"):
                         self.acknowledged.append(str(number))
 
         thread = threading.Thread(target=in_namespace, args=(lab, layout.CLIENT, write))

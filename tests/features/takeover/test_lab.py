@@ -1,10 +1,13 @@
 """Projects that run under real Compose move into the cluster and out again, while a client writes."""
 
+import asyncio
 import re
 import shutil
 
 import pytest
 
+from swarmpy.adapters.docker.client import DockerClient
+from swarmpy.features.takeover.adapter import EngineProjects
 from swarmpy.lab import lab as labs
 from swarmpy.lab import layout, nodes
 from tests import engines
@@ -28,6 +31,7 @@ TAKE_OVER = ("stack", "deploy", "--build", "--take-over")
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     with new_lab("take-over", workers=1, engine_dir=engines.CACHE / engines.DEBIAN_13) as found:
+        found.destructive = True
         found.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
         yield found
         logs = tmp_path_factory.mktemp("logs")
@@ -79,14 +83,59 @@ def test_a_project_moves_in_and_leaves_with_compose_up(cluster, tmp_path):
         shop.check_rows()
         assert "is up to date" in shop.swarmpy("stack", "deploy", "--build", "shop")
 
+        cluster.kill("m1", "node")
+        cluster.start("m1", "node")
+        shop.await_rows()
+        assert "not found" in cluster.engine("start", "shop-db-1", node="m1", check=False).stderr
+        assert shop.old() == STOPPED
+
         shop.swarmpy("stack", "rm", "shop")
-        listing = ("network", "ls", "-qf", "name=shop_default")
-        wait_until(lambda: not cluster.engine(*listing, node="m1").stdout, 30, "the network is gone")
-        shop.compose("up", "-d", "--force-recreate")
+        shop.hide_from("w1")
+        shop.swarmpy("stack", "deploy", "--build", "shop")
+        shop.await_rows()
+        assert "not found" in cluster.engine("start", "shop-db-1", node="m1", check=False).stderr
+        shop.check_rows()
+
+        shop.swarmpy("stack", "rm", "shop")
+        shop.compose("up", "-d")
         shop.await_rows()
         shop.check_rows()
-        assert shop.old() == SERVING
+        wait_until(lambda: shop.old() == SERVING, 30, "they have their restart policies again")
     shop.compose("down")
+
+
+def test_a_route_replaces_the_projects_proxy_and_the_volumes_outlast_the_old_containers(cluster, tmp_path):
+    async def expire(keys):
+        client = DockerClient(cluster.socket("m1", "ENGINE_HOST"))
+        try:
+            return [await EngineProjects(client, None).remove_unused(key) for key in keys]
+        finally:
+            await client.close()
+
+    site = Server(cluster, tmp_path / "site", 80)
+    plain = site.files["compose.yaml"].replace('    ports: ["80:80"]\n', "")
+    proxy = f"  proxy: {{image: {BUSYBOX}, command: nc -ll -p 80 -e nc web 80, init: true, ports: ['80:80']}}"
+    site.write({"compose.yaml": plain.replace("\nvolumes:", f"\n{proxy}\nvolumes:")})
+    site.compose("up", "-d", "--build")
+    cluster.engine("exec", "site-proxy-1", "touch", "/note", node="m1")
+    site.write({"compose.yaml": plain})
+    take_over = (*TAKE_OVER, "--route", "web=site.test,port=80,tls=off", "site")
+    with site.client():
+        site.swarmpy(*take_over)
+        site.await_rows()
+        site.swarmpy("stack", "hand-back", "site")
+        site.await_rows()
+        site.check_rows()
+
+        assert "Container site-proxy-1 stays until you remove it" in site.swarmpy(*take_over)
+        volumes = set(cluster.engine("volume", "ls", "-q", node="m1").stdout.split())
+        assert asyncio.run(expire(["site-db-1", "site-web-1", "site-proxy-1"])) == [True, True, False]
+        assert site.old() == {"proxy": (False, "no")}
+        assert volumes <= set(cluster.engine("volume", "ls", "-q", node="m1").stdout.split())
+        site.await_rows()
+        site.check_rows()
+        assert "was removed" in site.swarmpy("stack", "hand-back", "site", status=1)
+    site.swarmpy("stack", "rm", "site")
 
 
 def test_a_followed_stack_takes_over_on_a_worker(cluster, tmp_path):
@@ -132,14 +181,16 @@ def test_a_failure_after_a_client_has_written_keeps_the_data(cluster, tmp_path):
         assert news.old() == STOPPED
         news.await_rows()
         news.check_rows()
-    late = news.acknowledged[-1]
+    written = news.acknowledged
     output = news.swarmpy(*re.findall("swarmpy (stack hand-back --data news)", output)[0].split())
     assert news.old() == SERVING
     news.acknowledged = before
     news.check_rows()
-    rows = news.folder / "uploads/rows"
-    assert late not in rows.read_text().split()
+    assert written[-1] not in (news.folder / "uploads/rows").read_text().split()
+    news.compose("stop")
+    for command in re.findall("swarmpy (snapshot restore .*)", output):
+        news.swarmpy(*command.split())
+    news.compose("up", "-d", "web")
+    news.acknowledged = written
+    news.check_rows()
     news.compose("down")
-    [replaced] = re.findall(r"is in snapshot (\w+)", output)
-    news.swarmpy("snapshot", "restore", "--overwrite", "--at", replaced, "--from", "m1", str(rows.parent))
-    assert late in rows.read_text().split()

@@ -7,7 +7,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.api.volume_restores import find_own_manifest, own_listings, restic_errors
-from swarmpy.features.snapshots.plan import choice, moments, uploads
+from swarmpy.features.snapshots.plan import choice, moments
 from swarmpy.features.snapshots.plan.owners import Access
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.snapshots.streams.repository import manifests
@@ -18,7 +18,7 @@ from swarmpy.model.snapshots import REPLACED, Manifest, Part, erased_ids, stored
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.releases import history, local_copies
-from swarmpy.plan.volumes.saved import data_of
+from swarmpy.plan.volumes.saved import data_of, rest_id
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -76,7 +76,7 @@ class Finder:
         parts = [await self._read(key)]
         if parts[0].errors and parts[0].scope:
             with suppress(NotFound):
-                parts += await self._parts(uploads.rest_id(parts[0].id))
+                parts += await self._parts(rest_id(parts[0].id))
         return parts
 
     async def _advised(self, moment: moments.Moment, names: set[str]) -> moments.Moment:

@@ -34,7 +34,7 @@ from swarmpy.plan.cluster.defaults import BUILT_IN_KEEP, NEW_REPOSITORY_KEEP
 from swarmpy.plan.problem_types import DAY, HOUR
 from swarmpy.plan.releases.data import LIFETIME, unrepaired_failure
 from swarmpy.plan.volumes.lineage import predecessors
-from swarmpy.plan.volumes.saved import Key, last_good, volume_entries
+from swarmpy.plan.volumes.saved import Key, last_good, rest_id, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 PRUNE_INTERVAL = 23 * HOUR
@@ -81,12 +81,16 @@ def expired(now: int, stored: Sequence[ResticSnapshot], policy: Mapping[str, int
 
 
 def before_failed_releases(now: int, state: ClusterState, stored: Sequence[ResticSnapshot]) -> set[str]:
-    """Return the IDs of this week's manifests from before the first of a stack's failed releases."""
+    """Return the IDs of this week's manifests from before a take-over, or the first of a stack's failed
+    releases.
+    """
+    taken_over = {key for one in state.takeovers for key in (one.snapshot, rest_id(one.snapshot))}
     found = set()
     for item in _manifests(stored):
         if item.scope and item.scope.reason == "release" and item.time > now - LIFETIME:
             failure = unrepaired_failure(state, item.scope.stack)
-            if failure is not None and failure.number == item.scope.release:
+            is_first_failure = failure is not None and failure.number == item.scope.release
+            if is_first_failure or not taken_over.isdisjoint(item.values("snapshot")):
                 found.add(item.id)
     return found
 

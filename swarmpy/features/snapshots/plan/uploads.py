@@ -12,7 +12,6 @@ from swarmpy.features.snapshots.plan.manifest import Results
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.plan.scopes import mounts_of
 from swarmpy.features.snapshots.plan.selection import Selection
-from swarmpy.model.ids import derive_id
 from swarmpy.model.labels.snapshots import is_excluded
 from swarmpy.model.objects import Snapshot, SnapshotScope, VolumeSnapshot
 from swarmpy.model.specs import SECOND
@@ -20,7 +19,7 @@ from swarmpy.model.streams.snapshots import Outcome
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.problem_types import DAY, HOUR
 from swarmpy.plan.releases.data import LIFETIME
-from swarmpy.plan.volumes.saved import Key
+from swarmpy.plan.volumes.saved import Key, rest_id
 from swarmpy.state.cluster_state import ClusterState
 
 MIN_DELAY, MAX_DELAY = 10 * SECOND, HOUR
@@ -120,11 +119,6 @@ def _belongs_to_checkpoint(state: ClusterState, key: Key, number: int) -> bool:
     """Return whether a checkpoint has updated the copy or put it back, so that no way back was lost."""
     later = (one for one in state.checkpoints if one.number >= number and one.node_id == key[1])
     return any(key[0] in one.volumes and one.phase not in ("skipped", "discarding") for one in later)
-
-
-def rest_id(snapshot_id: str) -> str:
-    """Return the ID under which `split` goes on with a snapshot's local copies."""
-    return derive_id(snapshot_id, "rest")
 
 
 def split(run: Snapshot) -> list[Snapshot]:

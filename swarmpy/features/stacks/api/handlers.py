@@ -144,7 +144,8 @@ class StacksApi:
         listed = [item._asdict() for item in items]
         routed = stored.routed(stored.of(state, name))
         label_routes = is_chosen(state, LABEL_ROUTES, name)
-        return render.json_response({"settings": listed, "routed": routed, "label_routes": label_routes})
+        reply = {"settings": listed, "routed": routed, "label_routes": label_routes}
+        return render.json_response(reply | ({"has_taken_over": True} if name in state.takeovers else {}))
 
     async def check(self, request: web.Request) -> web.Response:
         """Before a stack's images are built, report all that it lacks, and prepare the release."""
@@ -230,7 +231,7 @@ class StacksApi:
         """Return the state that was planned on, the steps, and any take-over. Raises StackError."""
         control = self._context.unfiltered_control()
         survey = await inspect_sources(control.open_stream, await control.read_state(), stack)
-        survey = replace(survey, local_node=predecessor.node_id or self._context.local.view().node_id)
+        survey = predecessor.surveyed(replace(survey, local_node=self._context.local.view().node_id))
         state = predecessor.without(await control.read_state())
         admit = partial(admit_step, self._context.rules())
         plan = partial(stacks.plan, state.at, state, seed=self._context.new_id(), survey=survey, admit=admit)

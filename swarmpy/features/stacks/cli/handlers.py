@@ -21,6 +21,8 @@ from swarmpy.features.stacks.cli import followed
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.limits import PENDING_TIMEOUT
 
+UNBLOCK_TIMEOUT = 30.0
+
 
 def validate_stack_name(name: str) -> str:
     """Return `name` if it is a valid stack name. Raises CommandError otherwise."""
@@ -141,13 +143,14 @@ def remove(parsed: ParsedArgs) -> int:
     names = list(map(validate_stack_name, parsed.args))
     check_may_change(client, names)
     failures: list[str] = []
+    settings = {}
     for name in names:
         is_cancelled = _cancel_release(client, name, wait=not parsed.get_bool("detach"))
         objects = {
             kind: list_stack_objects(client, name, f"/{kind}s") for kind in ("service", "secret", "config")
         }
         objects["network"] = list_stack_objects(client, name, "/networks", [("scope", "swarm")])
-        earlier = read_settings(client, name)["settings"]
+        settings[name] = read_settings(client, name)
         if not followed.forget(client, name) and not (is_cancelled or any(objects.values())):
             warn(f"Nothing found in stack: {name}")
         for kind, items in objects.items():
@@ -160,16 +163,30 @@ def remove(parsed: ParsedArgs) -> int:
                 except ApiError as error:
                     if error.status != 404:
                         failures.append(f"cannot remove {kind} {object_name}: {error.message}")
-        _report_deleted_settings(client, name, earlier)
+        _report_deleted_settings(client, name, settings[name]["settings"])
     for name in sorted(followed.by_stack(client).keys() & names):
         warn(f"Warning: the next commit deploys {name} again, unless you run 'swarmpy stack unfollow {name}'")
     if not parsed.get_bool("detach") and not failures:
         for name in names:
             outlast_outage(partial(_wait_until_stopped, client, name), warn)
             wait_for_nodes(client)
+            if settings[name].get("has_taken_over"):
+                _wait_until_compose_can_start(client, name)
     if failures:
         raise CommandError("\n".join(failures))
     return 0
+
+
+def _wait_until_compose_can_start(client: Client, name: str) -> None:
+    """Wait until the containers that a removed stack has taken over are no longer blocked."""
+    deadline = time.monotonic() + UNBLOCK_TIMEOUT
+    read = partial(client.get, f"/swarmpy/v1/stacks/{name}/take-over")
+    while (found := outlast_outage(read, warn))["phase"] in ("trial", "done", "failed"):
+        if time.monotonic() > deadline:
+            node = escape_control(found["node"])
+            warn(f"Warning: Compose cannot start {name} until node {node} has removed the stack's networks")
+            return
+        time.sleep(POLL_INTERVAL)
 
 
 def _cancel_release(client: Client, name: str, *, wait: bool) -> bool:

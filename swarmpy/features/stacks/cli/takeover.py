@@ -13,7 +13,7 @@ from swarmpy.client.outage import outlast_outage
 from swarmpy.features.stacks.cli import releases
 
 Json = dict[str, Any]
-_ENDED = ("done", "failed", "returned")
+_ENDED = ("done", "failed", "removed", "returned")
 _PROGRESS = {
     "preparing": "Pulling the images and copying the data, while Compose's containers serve",
     "stopping": "Stopping Compose's containers",
@@ -60,8 +60,10 @@ def wait(client: Client, name: str, number: int, *, quiet: bool) -> None:
     if found["phase"] == "returned":
         print_return(name, found)
         raise CommandError(f"the take-over failed, and Compose runs project {name} as before")
-    if release["state"] == "failed":
-        lines = [f"the take-over failed, and the data stays as it is, because {found['reason']}."]
+    if release["state"] != "succeeded":
+        lines = [f"release {number} has not succeeded, and the stack has changed since: see 'swarmpy status'"]
+        if found["phase"] == "failed":
+            lines = [f"the take-over failed, and the data stays as it is, because {found['reason']}."]
         raise CommandError("\n".join(map(escape_control, [*lines, *_ways_out(name, found)])))
     releases.check_outcome(client, name, number, quiet=quiet)
     echo(escape_control(f"Stack {name} has taken over from Compose{_downtime(found)}"))
@@ -83,6 +85,8 @@ def _expiry(found: Json) -> Iterator[str]:
 
 
 def _ways_out(name: str, found: Json) -> list[str]:
+    if found["down"]:
+        return [f"Deploy a fix, or run 'swarmpy stack rm {name}' and then 'docker compose up -d'"]
     lines = [f"To go back to Compose: swarmpy stack hand-back {name}"]
     if found["snapshot"] and not found["lacks"]:
         lines.append(
@@ -92,17 +96,27 @@ def _ways_out(name: str, found: Json) -> list[str]:
 
 
 def print_return(name: str, found: Json) -> None:
-    """Say on which data the old containers run."""
+    """Say on which data the old containers run. Raises CommandError if some do not."""
     if not found["has_stopped"]:
         echo("Compose's containers were not stopped")
         return
     data = (
         f"the data of snapshot {found['snapshot']}" if found["restores_data"] else "the data as it was left"
     )
-    echo(
-        escape_control(f"Compose's containers run again on node {found['node']}, on {data}{_downtime(found)}")
-    )
+    if found["replaced"] and not found["restores_data"]:
+        data = f"data of which some may be from snapshot {found['snapshot']}"
+    if not found["down"]:
+        where = f"on node {found['node']}, on {data}"
+        echo(escape_control(f"Compose's containers run again {where}{_downtime(found)}"))
     if found["replaced"]:
-        echo(f"What the stack had made of the data is in snapshot {found['replaced']}")
+        echo("What the stack had written is kept for a week. To get it back, run 'docker compose stop', and:")
+        for command in found["restore_commands"]:
+            echo(escape_control(f"  {command}"))
     if found["is_followed"]:
         echo(f"Commits are refused while they run. To stop those attempts: swarmpy stack unfollow {name}")
+    if found["down"]:
+        message = (
+            f"project {name} is Compose's again, on {data}, but {', '.join(found['down'])} does not run: see "
+            f"'docker compose ps -a' and 'docker compose logs' on node {found['node']}"
+        )
+        raise CommandError(escape_control(message))

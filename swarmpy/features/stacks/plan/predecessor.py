@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step
+from swarmpy.features.stacks.plan.deploy.model import Survey
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Node, Takeover
 from swarmpy.plan.declaration import AdmitStep
@@ -44,6 +45,10 @@ class Predecessor:
     def other_networks(self, holders: Mapping[str, set[str]]) -> dict[str, set[str]]:
         """Return `Obstacles.local_networks` without the project's own."""
         return {name: ids - {self.node_id} if name in self.networks else ids for name, ids in holders.items()}
+
+    def surveyed(self, survey: Survey) -> Survey:
+        """Return the survey with what the project tells about its bind sources."""
+        return survey
 
     def adapted(self, _state: ClusterState, stack: Stack) -> Stack:
         """Return the stack with what it keeps of the project. Raises StackError."""

@@ -7,7 +7,8 @@ from msgspec.structs import replace
 from swarmpy.model import storage
 from swarmpy.model.grants import Grant
 from swarmpy.model.objects import ImageVolume, StackGrants, Takeover, VolumeUser
-from swarmpy.plan.volumes import replicas
+from swarmpy.plan.releases import history
+from swarmpy.plan.volumes import replicas, saved
 from swarmpy.plan.volumes.mounts import has_data, is_local, is_moving, is_plain, new_volume, node_name
 from swarmpy.plan.volumes.restores import is_restoring
 from swarmpy.state.changes import Change, Delete, Put
@@ -39,6 +40,23 @@ def released(state: ClusterState, takeover: Takeover) -> Iterator[Change]:
     for record in filter(None, (state.volume_on(one.name, takeover.node_id) for one in takeover.volumes)):
         if is_plain(record) and record.hold is None:
             yield Delete("volume", record.id, f"stack {takeover.id} was handed back")
+
+
+def superseded(state: ClusterState, takeover: Takeover) -> str:
+    """Return how the stack has exchanged some of the project's data for other data, or ""."""
+    last = history.latest(state, takeover.id)
+    if last is None or last.id == takeover.release_id:
+        return ""
+    used: set[str] = set()
+    added: set[str] = set()
+    for key, uses in saved.mounts_of(state, history.service_names(state, takeover.id)).items():
+        record = state.volume_on(*key)
+        names = {key[0], storage.bound_path(record.options) if record else ""}
+        used |= names
+        if names.isdisjoint(takeover.data) and any(one.mount.holds_data for one in uses):
+            added.add(key[0])
+    left = set(takeover.data) - used
+    return f"the stack has data in {min(added)}, and no longer uses {min(left)}" if added and left else ""
 
 
 def elsewhere(state: ClusterState, takeover: Takeover) -> Iterator[str]:

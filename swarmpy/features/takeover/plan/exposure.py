@@ -2,11 +2,15 @@
 
 from collections.abc import Iterable
 
+from swarmpy.model import databases
+from swarmpy.model.images import repository_of
 from swarmpy.model.kinds import NETWORK, SERVICE
-from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Service, Task
+from swarmpy.model.labels import NAMESPACE_LABEL, cron, dependencies
+from swarmpy.model.lifecycle import TaskState, holds_resources
+from swarmpy.model.objects import Service, Takeover, Task
 from swarmpy.plan.lookup.namespaces import partners
 from swarmpy.plan.lookup.stacks import owned
+from swarmpy.plan.volumes.data import classify
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -30,6 +34,35 @@ def of_changes(state: ClusterState, stack: str, changes: Iterable[Change]) -> st
             return f"a command has run in service {service.name}"
         if service in entries(state, stack):
             return f"service {service.name} was given traffic"
+        if service in owned(state, SERVICE, stack) and _works_unasked(state, stack, service):
+            return f"service {service.name} has run, and may have taken work from a queue or a schedule"
+    return ""
+
+
+def _works_unasked(state: ClusterState, stack: str, service: Service) -> bool:
+    """Return whether the service may get work by a way that no load balancer sees, as a worker or a tunnel
+    does. A job of the release does not, and neither does what is there for the stack's other services.
+    """
+    view = service.requested.view
+    if view.is_job:
+        return cron.LABEL in view.labels
+    members = (one.requested.view for one in owned(state, SERVICE, stack))
+    is_needed = any(service.name.lower() in dependencies.required(one.labels) for one in members)
+    return not (is_needed or databases.of_known_image(repository_of(view.task_template.container.image)))
+
+
+def of_data(state: ClusterState, takeover: Takeover) -> str:
+    """Return what else writes to the data that a return would replace, or ""."""
+    sources = {*takeover.data, *(one.name for one in takeover.volumes if one.folder)}
+    for writer in state.nodes[takeover.node_id].description.foreign_writers:
+        if writer.source in sources:
+            return f"container {writer.container} writes to {writer.source} too"
+    for task in state.tasks_on(takeover.node_id):
+        if task.view.container.labels.get(NAMESPACE_LABEL) == takeover.id:
+            continue
+        for mount in classify(state, task):
+            if mount.is_written and mount.source in sources and holds_resources(task.status.state):
+                return f"service {task.service_name} writes to {mount.source} too"
     return ""
 
 

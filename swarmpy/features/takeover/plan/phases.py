@@ -1,7 +1,7 @@
 """The phases of a take-over: their admission, and what the stack's release and other commands do to them.
 
 The stack has services only from `trial` until a return removes them. The project runs only before `stopping`,
-and from `restarting` on.
+and from `restarting` on, or once the stack is `removed`.
 """
 
 from collections.abc import Iterator
@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
+from swarmpy.features.stacks.plan.predecessor import project_nodes
 from swarmpy.features.stacks.plan.releases import execution, recording
 from swarmpy.features.stacks.plan.releases.ledger import MAX_REASON_LENGTH, Ledger
 from swarmpy.features.takeover.plan import adoption, exposure
@@ -19,8 +20,8 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound
 from swarmpy.model.kinds import NETWORK, SERVICE
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import TaskState, holds_resources
-from swarmpy.model.objects import Release, Takeover, TakeoverPhase
-from swarmpy.model.specs import service_view
+from swarmpy.model.objects import Takeover, TakeoverChore, TakeoverPhase, Task
+from swarmpy.model.specs import SECOND, service_view
 from swarmpy.model.text import first_few
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
 from swarmpy.plan.diagnostics.release_outcome import Verdict, judge
@@ -28,12 +29,20 @@ from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import DAY, Facts, Problem
 from swarmpy.plan.releases import history
+from swarmpy.plan.volumes.data import classify
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
 LIFETIME = 7 * DAY
 """How long the old containers stay."""
+SETTLE_TIME = 2 * SECOND
+"""How long the old containers must run after a return to count as running."""
+_AFTER_CHORE: dict[TakeoverChore, TakeoverPhase] = {
+    "unblock": "removed",
+    "block": "done",
+    "resume": "returned",
+}
 
 
 def check_idle(state: ClusterState, stack: str) -> None:
@@ -46,21 +55,57 @@ def check_idle(state: ClusterState, stack: str) -> None:
         )
 
 
-def is_due(now: int, state: ClusterState, takeover: Takeover) -> bool:
-    """Return whether the leader has work to do."""
-    if takeover.has_ended:
-        return now >= takeover.since + LIFETIME
+def is_due(state: ClusterState, takeover: Takeover) -> bool:
+    """Return whether the leader has work to do for a take-over that has not ended."""
+    return not takeover.has_ended and (takeover.phase != "trial" or not _runs_release(state, takeover))
+
+
+def _runs_release(state: ClusterState, takeover: Takeover) -> bool:
     release = state.releases.get(takeover.release_id)
-    return takeover.phase != "trial" or release is None or release.state != "running"
+    return release is not None and release.state == "running"
 
 
-def has_stopped(state: ClusterState, takeover: Takeover) -> bool:
-    """Return whether no task of the removed services can still write. One without mounts cannot."""
-    for task in (task for key in takeover.services for task in state.tasks_of(key)):
-        may_write = task.view.container.mounts or is_reachable(state.nodes.get(task.node_id))
-        if may_write and task.node_id and holds_resources(task.status.state):
-            return False
-    return True
+def is_cancelled(state: ClusterState, takeover: Takeover) -> bool:
+    """Return whether the release has ended before its steps began, as by `stack rm`."""
+    return takeover.precedes_release and not _runs_release(state, takeover)
+
+
+def has_failed(state: ClusterState, takeover: Takeover) -> bool:
+    """Return whether the take-over's release has failed, and is still the stack's latest."""
+    last = history.latest(state, takeover.id)
+    return last is not None and (last.id, last.state) == (takeover.release_id, "failed")
+
+
+def chore(now: int, state: ClusterState, takeover: Takeover) -> TakeoverChore | None:
+    """Return what is due for the old containers of a take-over that has ended.
+
+    They are blocked from starting while the stack exists. Without it they never expire, because they may be
+    all that leads to the data, and they resume their restart policies once Compose has started them.
+    """
+    if not takeover.has_ended:
+        return None
+    if takeover.node_id not in state.nodes:
+        return "expire"
+    has_stack = bool(history.service_names(state, takeover.id))
+    if takeover.phase == "removed":
+        if has_stack:
+            return "block"
+        return "resume" if state.nodes[takeover.node_id] in project_nodes(state, takeover.id) else None
+    if takeover.phase != "returned" and not has_stack:
+        return None if owned(state, NETWORK, takeover.id) else "unblock"
+    return "expire" if now >= takeover.since + LIFETIME else None
+
+
+def stopping_tasks(state: ClusterState, takeover: Takeover) -> Iterator[Task]:
+    """Yield the tasks of the removed services that have yet to stop. One on another node that is down counts
+    only if it may write to the project's data from there.
+    """
+    tasks = [task for key in takeover.services for task in state.tasks_of(key)]
+    tasks += (task for task in state.one_off_tasks() if task.source_id in takeover.services)
+    for task in (one for one in tasks if one.node_id and holds_resources(one.status.state)):
+        is_near = task.node_id == takeover.node_id or is_reachable(state.nodes.get(task.node_id))
+        if is_near or any(one.is_written and one.source in takeover.data for one in classify(state, task)):
+            yield task
 
 
 def _enter(ledger: Ledger, takeover: Takeover, phase: TakeoverPhase) -> None:
@@ -89,9 +134,11 @@ def _advance(
     ledger = Ledger(now, state)
     release = state.releases.get(takeover.release_id)
     error = command.error[:MAX_REASON_LENGTH]
-    if takeover.has_ended or (takeover.node_id not in state.nodes and not takeover.precedes_release):
+    if command.chore == "expire" or (takeover.node_id not in state.nodes and not takeover.precedes_release):
         ledger.apply([Delete("takeover", takeover.id, "expired")])
-    elif takeover.precedes_release and (command.gives_up or release is None or release.takeover is None):
+    elif command.chore:
+        _enter(ledger, takeover, _AFTER_CHORE[command.chore])
+    elif is_cancelled(state, takeover) or (takeover.precedes_release and command.gives_up):
         _call_off(ledger, takeover, error or "the take-over was called off")
     elif error:
         ledger.apply([Put(replace(takeover, error=error), "take-over held up")])
@@ -106,28 +153,36 @@ def _advance(
             ledger, ledger.put(replace(release, takeover=None, snapshot="", applied_at=now)), admit
         )
     elif takeover.phase == "trial":
-        _judge(ledger, takeover, release, admit)
+        _judge(ledger, replace(takeover, down=command.down), admit)
     elif takeover.phase == "returning" and command.snapshot:
         ledger.apply([Put(replace(takeover, replaced=command.snapshot), "replaced data stored")])
     elif takeover.phase == "returning":
-        for network in owned(state, NETWORK, takeover.id):  # Compose's have the same names
-            with suppress(ClusterError):  # a lost node has a task on it, but the project's node lets it go
-                ledger.apply(admit(now, ledger.state, c.RemoveNetwork(network=network.id), None)[0])
+        _remove_networks(ledger, takeover.id, admit)
         _enter(ledger, takeover, "restarting")
     else:
-        _enter(ledger, replace(takeover, served_at=now), "returned")
+        _enter(ledger, replace(takeover, served_at=now - SETTLE_TIME, down=command.down), "returned")
     return ledger.changes, c.Result(id=takeover.id)
 
 
-def _judge(ledger: Ledger, takeover: Takeover, release: Release | None, admit: AdmitStep) -> None:
+def _remove_networks(ledger: Ledger, stack: str, admit: AdmitStep) -> None:
+    """Make room for Compose's networks, which have the same names."""
+    for network in owned(ledger.state, NETWORK, stack):
+        with suppress(ClusterError):  # a lost node has a task on it, but the project's node lets it go
+            ledger.apply(admit(ledger.now, ledger.state, c.RemoveNetwork(network=network.id), None)[0])
+
+
+def _judge(ledger: Ledger, takeover: Takeover, admit: AdmitStep) -> None:
     """End the trial. The services are removed in the entry that finds that no client has reached them."""
     state = ledger.state
-    if release is None or release.state != "failed" or release != history.latest(state, takeover.id):
+    if not has_failed(state, takeover):
         _enter(ledger, replace(takeover, served_at=_served_at(state, takeover)), "done")
         return
-    has_run = not release.started_nothing
-    reason = takeover.reason or exposure.of_state(state, takeover.id) or _lack(takeover)
-    reason = (reason if has_run else "") or next(adoption.elsewhere(state, takeover), "")
+    has_run = not state.releases[takeover.release_id].started_nothing
+    reason = takeover.reason or exposure.of_state(state, takeover.id) or exposure.of_data(state, takeover)
+    reason = (reason or _lack(takeover)) if has_run else ""
+    reason = reason or next(adoption.elsewhere(state, takeover), "")
+    if takeover.down:
+        reason = f"the old container of service {takeover.down[0]} was removed"
     attempt = Ledger(ledger.now, state)
     try:
         if not reason:
@@ -165,7 +220,7 @@ def _remove_stack(ledger: Ledger, takeover: Takeover, admit: AdmitStep) -> None:
             raise FailedPrecondition(f"a container is on network {network.name}, which must go")
     stopping = ledger.state.removed_services_with_tasks()
     earlier = (key for key in stopping if _is_of_stack(ledger.state, key, takeover.id))
-    _enter(ledger, replace(takeover, services=tuple(sorted({*services, *earlier}))), "returning")
+    _enter(ledger, replace(takeover, services=tuple(sorted({*services, *earlier})), replaced=""), "returning")
 
 
 def _is_of_stack(state: ClusterState, service_id: str, stack: str) -> bool:
@@ -181,11 +236,16 @@ def _hand_back(
         _call_off(ledger, takeover, "the take-over was called off")
     elif takeover.phase == "returning" and takeover.error and not command.with_data:
         _enter(ledger, replace(takeover, restores_data=False), "returning")
-    elif takeover.phase in ("trial", "done", "failed"):
+    elif takeover.can_be_handed_back:
         execution.check_idle(state, takeover.id)
         if reason := next(adoption.elsewhere(state, takeover), ""):
             node = node_name(state, takeover.node_id)
             raise FailedPrecondition(f"{reason}, and the old containers have only the files on node {node}")
+        if not command.with_data and (reason := adoption.superseded(state, takeover)):
+            raise FailedPrecondition(
+                f"{reason}, on which the old containers would start. To leave with the present file, run "
+                f"'swarmpy stack rm {takeover.id}', and then 'docker compose up -d' on the data's node"
+            )
         if command.with_data and (takeover.lacks or (takeover.data and not takeover.snapshot)):
             raise FailedPrecondition(f"{_lack(takeover) or 'no snapshot was taken'}: leave out --data")
         restores_data = command.with_data and bool(takeover.data)
@@ -241,7 +301,9 @@ def problems(facts: Facts) -> Iterator[Problem]:
                 fix += f"; 'swarmpy stack hand-back {stack}' starts the old containers on the data as it is"
         elif takeover.phase == "failed" and _is_unrepaired(facts, takeover):
             label, detail = "Take-over failed", f"the data stays, because {takeover.reason}"
-            fix = f"deploy a fix, or start the old containers with 'swarmpy stack hand-back {stack}'"
+            fix = "deploy a fix"
+            if not takeover.down:
+                fix += f", or start the old containers with 'swarmpy stack hand-back {stack}'"
         else:
             continue
         yield Problem(

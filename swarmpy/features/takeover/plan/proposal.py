@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step
-from swarmpy.features.stacks.plan.deploy.model import Remarks
+from swarmpy.features.stacks.plan.deploy.model import Remarks, Survey
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.predecessor import Predecessor, project_nodes
 from swarmpy.features.takeover.plan import adoption, differences, phases, report
@@ -19,6 +19,7 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.images import canonical_name, pinned_id
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.labels import BUILT_LABEL
+from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.objects import AdoptedVolume, Node, OldContainer, Service, Takeover, User
 from swarmpy.model.specs import ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.model.streams.takeovers import Found
@@ -33,6 +34,7 @@ from swarmpy.plan.nodes.status import is_active, is_usable
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.releases import history
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_container
+from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.mounts import is_local, requested_volume
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
@@ -115,6 +117,16 @@ class Project(Predecessor):
         writers = tuple(one for one in node.description.foreign_writers if one.container not in names)
         description = replace(node.description, host=usage, foreign_writers=writers)
         return state.with_changes([Put(replace(node, description=description))], at=state.at)
+
+    def surveyed(self, survey: Survey) -> Survey:
+        """What the project writes to is the stack's data, whatever other nodes have at the same paths."""
+        mounts = (one for details in self._found.details.values() for one in details.mounts)
+        written = (
+            one.folder or one.source for one in mounts if one.is_writable and differences.holds_data(one)
+        )
+        return dataclasses.replace(
+            survey, local_node=self.node_id, homes=dict.fromkeys(written, self.node_id)
+        )
 
     def adapted(self, state: ClusterState, stack: Stack) -> Stack:
         """Give each unchanged image the digest that runs. Raises StackError, also for other projects."""
@@ -287,6 +299,14 @@ class Project(Predecessor):
             yield (
                 f"its data is on node {self._node.hostname}, where it would not run: give it the constraint "
                 f"node.hostname=={self._node.hostname} in place of any that excludes the node"
+            )
+        is_free = affinity_of(state, None) == NONE == affinity_of(state, service)
+        others = (one for one in state.nodes if one.id != self._node.id and node_matches(constraints, one))
+        if is_free and any(differences.shared_mounts(pair)) and any(others):
+            yield (
+                "it could start on another node without its data, because the cluster's volume affinity is "
+                "none: run 'swarmpy swarm update --volume-affinity auto', or give it the constraint "
+                f"node.hostname=={self._node.hostname}"
             )
 
     def _left_behind(self, state: ClusterState, takeover: Takeover, pairs: list[Pair]) -> Iterator[str]:

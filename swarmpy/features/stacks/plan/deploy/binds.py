@@ -56,7 +56,7 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
     """Decide about the bind mounts of all services. Raises StackError."""
     sources = {node.id: dict(survey.sources.get(node.id, {})) for node in state.nodes}
     survey = replace(survey, sources=sources)
-    homes = dict[str, str]()
+    homes = dict(survey.homes)
     texts = {service_view(text).name: text for text, _ in stack.services}
     services = [
         ServiceBinds(state, view, stack.binds, survey, homes, stack.optional.get(view.name, OptionalKeys()))

@@ -162,6 +162,8 @@ class Survey:
     """By node ID, why sources are left out."""
     local_node: str = ""
     """The ID of the manager that the client is connected to."""
+    homes: Mapping[str, str] = field(default_factory=dict)
+    """By path, the ID of the node whose copy is known to be the stack's data."""
 
 
 @dataclass(frozen=True, slots=True)
