@@ -243,7 +243,7 @@ def test_a_return_does_not_claim_that_a_container_runs_which_has_exited():
         project.add("worker", "app:1", {})
         await site.deploy("shop", changed(worker={"image": "app:1"}), "--take-over")
         [old] = [one for one in project.machine.dockerd.all_containers if one.name == "shop-worker-1"]
-        old.config = {**old.config, "Image": "crash:1"}
+        old.image = "crash:1"
         assert "worker does not run" in await site.cli("stack hand-back shop", code=1)
 
     run(script)

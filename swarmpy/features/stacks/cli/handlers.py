@@ -181,7 +181,10 @@ def _wait_until_compose_can_start(client: Client, name: str) -> None:
     """Wait until the containers that a removed stack has taken over are no longer blocked."""
     deadline = time.monotonic() + UNBLOCK_TIMEOUT
     read = partial(client.get, f"/swarmpy/v1/stacks/{name}/take-over")
-    while (found := outlast_outage(read, warn))["phase"] in ("trial", "done", "failed"):
+    while True:
+        found = outlast_outage(read, warn)
+        if found["phase"] not in ("trial", "done", "failed"):
+            return
         if time.monotonic() > deadline:
             node = escape_control(found["node"])
             warn(f"Warning: Compose cannot start {name} until node {node} has removed the stack's networks")
