@@ -59,12 +59,12 @@ async def drive(leader: LeaderContext, restic: Restic) -> None:
         async with TaskGroup() as group:
             while True:
                 state, now = watch.read(), leader.now()
-                wanted = {}
+                wanted: dict[tuple[str, str, int, str, bool], _Phase] = {}
                 for one in state.takeovers:
                     chore = phases.chore(now, state, one)
                     if chore or phases.is_due(state, one):
-                        key = one.id, one.phase, one.since, chore or "", phases.is_cancelled(state, one)
-                        wanted[key] = _Phase(leader, restic, one, chore)
+                        work = one.id, one.phase, one.since, chore or "", phases.is_cancelled(state, one)
+                        wanted[work] = _Phase(leader, restic, one, chore)
                 for key in sorted(jobs.keys() - wanted.keys()):
                     jobs.pop(key).cancel()
                 for key in sorted(wanted.keys() - jobs.keys()):

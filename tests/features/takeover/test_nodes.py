@@ -95,7 +95,7 @@ def test_a_release_that_no_client_reached_is_undone_with_its_data():
 
         await project.stop()
         for command in re.findall("swarmpy snapshot restore .*", output):
-            await site.cli(command)
+            assert "To get the earlier data back" in await site.cli(command)
         assert all(b"migrated" in one for one in project.data())
         project.content |= dict(zip(("shop_data", UPLOADS), BEFORE, strict=True))
         await project.start()

@@ -22,8 +22,11 @@ _NOT_KEPT = "no slot keeps it yet: take another snapshot once its task is health
 
 
 def made_up_names(state: ClusterState, names: Set[str]) -> set[str]:
-    """Return those of `names` that the Engine made up, and that no later task mounts or only a preview's."""
-    found = set(filter(is_anonymous, names))
+    """Return those of `names` that the Engine made up, and that no later task mounts or only a preview's.
+
+    Those of a take-over are data also after a return to Compose, which prints commands that replace them.
+    """
+    found = set(filter(is_anonymous, names)) - {name for one in state.takeovers for name in one.data}
     if found:
         for service, volumes in kept_by_service(state).items():
             if not _is_preview(state, state.service_named(service)):
