@@ -238,8 +238,8 @@ def wait_atomic(client: Client, name: str, number: int, log: WarningLog, *, quie
     _check(name, wait(client, name, following["number"], quiet=quiet)[0])
     outcome = f"release {number} failed, and stack {name} is back at release {following['restores']}"
     if upgraded := following.get("left_upgraded"):
-        left_out = sorted({*upgraded, *following["left_out"]})
-        outcome += f", except for {', '.join(left_out)}: an older major version returns only with its data"
+        names = ", ".join(sorted({*upgraded, *following["left_out"]}))
+        outcome += f", except for {names}: an older major version returns only with its data"
     elif left_out := following.get("left_out"):
         outcome += (
             f", except for {', '.join(left_out)}: if the older image can still read its data, run "
