@@ -35,7 +35,7 @@ from swarmpy.plan.admission.tasks import split_report
 from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.dependencies.holds import changed_dependencies
-from swarmpy.plan.network.tables import have_networks_changed
+from swarmpy.plan.network.tables import have_networks_changed, have_settings_changed
 from swarmpy.plan.nodes.status import was_refused
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.ports import Body, Channel, Clock, RemoteError, ReplicatedLog, TransportError
@@ -120,6 +120,7 @@ class Dispatcher:
             wake_all = self._current_managers(before) != self._current_managers(after)
         else:
             wake_all = False
+        wake_all = wake_all or have_settings_changed(before, after)
         if wake_all or any(feed.affects_all(before, after) for feed in self.feeds):
             self._wake_all()
         else:

@@ -73,9 +73,7 @@ def _has_same_head(before: ClusterState, state: ClusterState, network: Network) 
     return (
         before.nodes is state.nodes
         and before.cluster is state.cluster
-        and before.choices is state.choices
-        and before.grants is state.grants
-        and before.clones is state.clones
+        and not tables.have_settings_changed(before, state)
         and (former.spec, former.vni) == (network.spec, network.vni)
         and before.standalones_in(network.id) is state.standalones_in(network.id)
         and not any(node.description.path_verdict for node in state.nodes.rows.values())

@@ -109,8 +109,7 @@ def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
     network_ids: set[str] = set()
     ingress_affected = old.nodes is not new.nodes  # every node is on the ingress network
     ingress_affected |= bool(old.cluster and new.cluster and old.cluster.spec != new.cluster.spec)
-    ingress_affected |= old.choices is not new.choices
-    ingress_affected |= old.clones is not new.clones or old.grants is not new.grants
+    ingress_affected |= have_settings_changed(old, new)
     for key in changed_ids(old.services, new.services):
         before = old.services.get(key)
         after = new.services.get(key)
@@ -126,6 +125,11 @@ def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
         network_ids |= workload_networks(new, key)
     ingress = new.ingress_network() if ingress_affected else None
     return network_ids | {ingress.id} if ingress is not None else network_ids
+
+
+def have_settings_changed(old: ClusterState, new: ClusterState) -> bool:
+    """Return whether choices, grants or clones differ. Routes and published ports depend on them."""
+    return old.choices is not new.choices or old.grants is not new.grants or old.clones is not new.clones
 
 
 def have_networks_changed(old: ClusterState, new: ClusterState) -> bool:

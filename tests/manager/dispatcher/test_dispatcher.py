@@ -1,6 +1,7 @@
 """Dispatcher sessions: registration, incremental assignments and status reports."""
 
 import asyncio
+import dataclasses
 import json
 import logging
 
@@ -306,3 +307,19 @@ async def test_change_wakes_only_affected_sessions(cluster: Cluster) -> None:
     assert woken(Put(nodes["w2"])) == {"w2"}
     assert woken(Put(replace(nodes["w2"], manager_address="10.0.0.3:2377"))) == {"m1", "w1", "w2"}
     assert woken() == set()
+
+
+@pytest.mark.parametrize("table", ["choices", "grants", "clones"])
+async def test_a_setting_that_routes_or_ports_depend_on_wakes_the_sessions(cluster: Cluster, table) -> None:
+    """On a quiet cluster nothing else does, so a file would stay public after its choice has ended."""
+    end, _ = cluster.dial("w1")
+    await receive(end, m.Assignments)
+    before = cluster.store.state
+    after = dataclasses.replace(before, **{table: dataclasses.replace(getattr(before, table))})
+    dirty = cluster.dispatcher.sessions["w1"].dirty
+    dirty.clear()
+    cluster.dispatcher.on_state_change(before, before)
+    assert not dirty.is_set()
+    cluster.dispatcher.on_state_change(before, after)
+    assert dirty.is_set()
+    await end.close()
