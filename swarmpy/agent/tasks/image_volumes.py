@@ -17,7 +17,10 @@ logger = logging.getLogger(__name__)
 MIN_INTERVAL, MAX_INTERVAL = 2.0, 120.0
 """Seconds between looks at the volumes that are still empty."""
 IDLE_FACTOR = 500
-"""The pause is this many times as long as the last look, which is slow if an image ships many files."""
+"""The pause is this many times as long as the last look, which is slow if an image ships many files.
+
+It at most doubles each time, so that one stall of the node delays no report by minutes.
+"""
 
 
 class ImageVolumeMonitor:
@@ -76,7 +79,7 @@ class ImageVolumeMonitor:
                 if empty != before.empty and local is not None and local.inspected is before:
                     self._tasks[key] = replace(local, inspected=replace(before, empty=empty))
                     self._wake()
-            interval = min(max(MIN_INTERVAL, IDLE_FACTOR * (clock() - started)), MAX_INTERVAL)
+            interval = min(max(MIN_INTERVAL, IDLE_FACTOR * (clock() - started)), 2 * interval, MAX_INTERVAL)
 
     async def _empty(self, volumes: ImageVolumes) -> ImageVolumes:
         """Return the volumes to which no task has written. One that cannot be read may hold data."""
