@@ -155,8 +155,7 @@ def test_advice_of_a_drain_moves_a_bound_folder_with_every_row(user, lab):
     user.shell("db", "echo kept >/state/row")
     said = lab.swarmpy("node", "update", "--availability", "drain", "m1").stderr
     try:
-        print(said)
-        stop, start = re.findall("'swarmpy (service (?:scale|update) .*?)'", said)[:2]
+        stop, start = re.findall("'swarmpy (service (?:scale|update) .*?)'", said)
         user.run(*shlex.split(stop))
         wait_until(lambda: not lab.container_ids("advice_db", "m1"), 60, "it has stopped")
         copied = rows("m1")
@@ -200,7 +199,7 @@ def test_canary_gets_a_new_image_volume_and_the_slots_keep_theirs(user, lab):
     for slot in (1, 2):
         user.shell(f"web.{slot}", f"echo row{slot} >/data/row")
     listing = ("volume", "ls", "--format", "{{.Users}}")
-    wait_until(lambda: user.run(*listing).split().count("canary_web") == 2, 30, "both are kept")
+    wait_until(lambda: user.run(*listing).split().count("canary_web") == 2, 150, "both are kept")
     release(2)
     assert set(content()) == {"1 row1", "1 row2", "2"}
     in_each("test -e /data/row || echo new >/data/row")

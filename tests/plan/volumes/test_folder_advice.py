@@ -33,7 +33,8 @@ def test_the_advice_of_a_drain_stops_first_and_takes_the_images_volume_along(pin
     *flags, name = shlex.split(start.replace("NODE", "w2"))[3:]
     options = dict(zip(flags[::2], flags[1::2], strict=True))
     constraints.remove(options["--constraint-rm"])
-    cluster.deploy(db([*constraints, options["--constraint-add"]], int(options["--replicas"])))
+    said = cluster.deploy(db([*constraints, options["--constraint-add"]], int(options["--replicas"])))
+    assert [" moves with db.1" in one for one in said if one.startswith("volume ")] == [True]
     assert cluster.where(name) == []
     assert [cluster.finish_move()] == cluster.where(name) == ["w2"]
     assert [one.node_name for one in cluster.state.volumes_named(NAME) if one.users] == ["w2"]

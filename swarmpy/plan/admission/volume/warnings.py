@@ -14,7 +14,7 @@ from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import is_dirty, new_task, spec_parts
 from swarmpy.plan.scheduler.volumes import NO_ROOM, obstacle_at_home
 from swarmpy.plan.volume_lifecycle.notes import obstacle_to_moving
-from swarmpy.plan.volumes import affinity, data, definitions, kept
+from swarmpy.plan.volumes import affinity, binds, data, definitions, kept
 from swarmpy.plan.volumes.copies import start_elsewhere
 from swarmpy.plan.volumes.homes import find_home, is_pinned
 from swarmpy.plan.volumes.mounts import (
@@ -80,8 +80,15 @@ def _parted_from_data(state: ClusterState, new: Service) -> Iterator[str]:
         names = sorted(volume.name for volume in home.volumes)
         planned = state.with_changes([Put(new)])
         node = state.nodes.get(home.node_id)
-        if node is not None and obstacle_to_moving(planned, names[0], node) == "":
-            yield f"volume {listed(names)} moves with {user_of(task).name}: node {node.hostname} {obstacle}"
+        hindrance = obstacle_to_moving(planned, names[0], node) if node else None
+        moves = f"volume {listed(names)} moves with {user_of(task).name}"
+        if hindrance == "":
+            yield f"{moves}: node {node_name(state, home.node_id)} {obstacle}"
+            continue
+        if (
+            hindrance and (sites := binds.sites(planned, new, task)) and sites.last
+        ):  # nodes are yet to be asked
+            yield f"{moves} once a node that fits has {listed(sites.paths)}; until then, the task waits"
             continue
         beside_old = obstacle == NO_ROOM and slot in live and new.update_order == "start-first"
         outcome = (
