@@ -36,6 +36,35 @@ BASELINE_WAIT = 20 * SECOND
 """The longest time for which an update waits until its stack's routes have been probed without it."""
 
 
+def begin_update(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:
+    """Start the update status before a restart, a hold or a drain can replace the outdated tasks.
+
+    Their replacements have the new spec, so the update would otherwise find nothing to do, and take no
+    failure action. A return to a snapshot replaces the tasks of its halted services without an update.
+    """
+    is_begun = service.update is not None and service.update.state not in (COMPLETED, ROLLBACK_COMPLETED)
+    if is_begun or service.halted_by or slot_index.versions.keys() <= {service.spec_version}:
+        return EMPTY_PLAN
+    index = _refreshed_index(state, service, slot_index)
+    if not any(since <= now for since in index.dirty.values()) or checkpoints.delays_update(state, service):
+        return EMPTY_PLAN
+    return Plan((_started(now, service),))
+
+
+def _started(now: int, service: Service) -> Put:
+    started = UpdateStatus(state=UPDATING, started_at=now, message=MESSAGE_UPDATING)
+    return Put(msgspec.structs.replace(service, update=started), f"update of service {service.name} started")
+
+
+def _refreshed_index(state: ClusterState, service: Service, slot_index: SlotIndex) -> UpdateIndex:
+    if slot_index.update_index is None or slot_index.update_pending is None:
+        slot_index.update_index, slot_index.update_pending = UpdateIndex(), set(slot_index.slots)
+    index = slot_index.update_index
+    index.refresh(state, service, ((key, slot_index.slots.get(key)) for key in slot_index.update_pending))
+    slot_index.update_pending.clear()
+    return index
+
+
 def reconcile_update(
     now: int, state: ClusterState, service: Service, slot_index: SlotIndex, limit: int
 ) -> Plan:
@@ -49,11 +78,7 @@ def reconcile_update(
         return EMPTY_PLAN
     if checkpoints.delays_update(state, service):
         return EMPTY_PLAN
-    if slot_index.update_index is None or slot_index.update_pending is None:
-        slot_index.update_index, slot_index.update_pending = UpdateIndex(), set(slot_index.slots)
-    index = slot_index.update_index
-    index.refresh(state, service, ((key, slot_index.slots.get(key)) for key in slot_index.update_pending))
-    slot_index.update_pending.clear()
+    index = _refreshed_index(state, service, slot_index)
     config = effective_config(service)
     progress = index.progress_at(now, config.delay)
     changes, standby_ends = _finish_slots(now, service, config, index)
@@ -199,10 +224,7 @@ def _update_status(
     status = service.update
     in_progress = update_failures.is_updating(service)
     if not in_progress and progress.dirty:
-        started = UpdateStatus(state=UPDATING, started_at=now, message=MESSAGE_UPDATING)
-        return [
-            Put(msgspec.structs.replace(service, update=started), f"update of service {service.name} started")
-        ]
+        return [_started(now, service)]
     if status is None or not in_progress or monitor_until > now:
         return []
     if progress.dirty or progress.in_flight or progress.failed or service.awaits_verdict:

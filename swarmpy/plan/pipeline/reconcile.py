@@ -178,6 +178,11 @@ def _reconcile_global(now: int, state: ClusterState, cached: ServiceCache, slot_
     )
 
 
+def _begin_update(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    service = cached.service
+    return update.begin_update(now, state, service, cached.slot_index) if service else EMPTY_PLAN
+
+
 def _rolling_update(now: int, state: ClusterState, cached: ServiceCache, limit: int) -> Plan:
     if cached.service is None:
         return EMPTY_PLAN
@@ -334,6 +339,7 @@ STEPS = (
     Step(service=_scale, applies_to=_scalable(rolling=True)),
     Step(slot=_remove_tasks, applies_to=_is_removed),
     Step(slot=_reconcile_global, applies_to=_is_per_node),
+    Step(service=_begin_update, applies_to=_is_rolling),
     _slot_step(restart.restart_slot, candidates=lambda slot_index: slot_index.broken),
     Step(
         service=_scale, applies_to=_scalable(rolling=False)

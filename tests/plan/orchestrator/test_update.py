@@ -10,6 +10,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import UpdateStatus
 from swarmpy.plan.admission import service as admission
 from swarmpy.plan.orchestrator.slots import new_task, retire, with_state
+from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.state.changes import Put
 from tests.plan.harness import SECOND, START, PlanHarness, make_node, spec
 
@@ -511,6 +512,29 @@ def test_failure_action_rollback():
     assert images(stage, key) == ["app:1"] * 4
     assert service.view.task_template.container.image == "app:1"
     assert (service.update.state, service.previous_spec) == ("rollback_completed", "")
+
+
+@pytest.mark.parametrize("event", ["exit", "node down", "drain"])
+def test_failure_action_applies_if_the_old_task_is_replaced_as_the_update_arrives(event):
+    stage, key, text = updating(1, FailureAction="rollback")
+    [old] = stage.running(key)
+    planner, stage.planner = stage.planner, lambda *_: EMPTY_PLAN  # one plan sees both
+    stage.update(key, text)
+    if event == "exit":
+        stage.report(old, TaskState.FAILED, "task: non-zero exit (1)")
+    else:
+        change = {"availability": "drain"} if event == "drain" else {"state": NodeState.DOWN}
+        stage.set_node(old.node_id.removeprefix("node-"), **change)
+    stage.planner = planner
+    stage.plan()
+    stage.advance(5)
+    stage.run_agents()
+    [new] = stage.running(key)
+    assert new.view.container.image == "app:2"
+    stage.report(new, TaskState.FAILED, "task: non-zero exit (1)")
+    stage.advance(5)
+    stage.run_agents()
+    assert images(stage, key) == ["app:1"]
 
 
 def test_rollback_proceeds_without_further_events():
