@@ -743,8 +743,11 @@ class Owner:
 
 
 def _claims_all(snapshot: dict[str, Any], stack: str) -> bool:
-    """Return whether a snapshot is listed as complete, and covers the whole cluster or the whole stack."""
-    if snapshot["state"] != "complete":
+    """Return whether a snapshot is listed as complete, and covers the whole cluster or the whole stack.
+
+    The listing also has the weekly verifications, which store nothing.
+    """
+    if (snapshot["type"], snapshot["state"]) != ("snapshot", "complete"):
         return False
     scope = snapshot["scope"]
     return scope is None or (
