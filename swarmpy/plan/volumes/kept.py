@@ -208,6 +208,19 @@ def _keep(state: ClusterState, service: Service, task: Task, names: Mapping[str,
     yield Put(replace(task, template=template, volumes_recorded=False), cause)
 
 
+def in_place_of(state: ClusterState, name: str, node_id: str) -> tuple[str, str]:
+    """Return the name and the node ID of the volume that a slot has instead of one that it has left behind,
+    as in a failover or a start-first update. Any other volume stands for itself.
+    """
+    old = state.volume_on(name, node_id)
+    if old is not None and old.kept_for and not old.users:
+        for new in kept_by_service(state).get(old.kept_for.service, ()):
+            slots = (user for user in old.left_by if user.slot or new.node_id == node_id)
+            if new.kept_for == old.kept_for and any(user in new.users for user in slots):
+                return new.name, new.node_id
+    return name, node_id
+
+
 def kept_by_service(state: ClusterState) -> Mapping[str, list[Volume]]:
     """Return the current copies by service name, oldest first."""
     return _current_copies(state.volumes)

@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.data_rollback.plan.choice import restores_of
+from swarmpy.features.snapshots.plan import moments
 from swarmpy.features.snapshots.plan.selection import select, with_folder
 from swarmpy.features.stacks.plan.releases import coverage
 from swarmpy.model.errors import FailedPrecondition, PermissionDenied
@@ -16,12 +17,13 @@ from swarmpy.model.objects import (
     ImageVolume,
     Release,
     Repository,
+    SnapshotScope,
     SnapshotSettings,
     StackGrants,
     User,
     VolumeUser,
 )
-from swarmpy.model.snapshots import SavedVolume
+from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.model.storage import MAX_BIND_BYTES
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.access.commands import check_rolled_back
@@ -122,6 +124,21 @@ def test_an_images_volume_that_its_slot_has_given_up_blocks():
     left = {"kept_for": ImageVolume("shop_app", "/state"), "left_by": (VolumeUser("shop_app", 1),)}
     h.put(Put(replace(new_volume(h.state, "old", NODE), **left)))
     assert "shop_app has a new volume in place of volume old" in outcome(h, extra=["old"])
+
+
+def test_a_snapshot_of_a_volume_that_its_slot_had_just_left_returns_to_that_slot():
+    """A slot may fail over while a return reads its snapshot, so that the undo has a volume without users."""
+    h = cluster(service("shop_app", UPLOADS))
+    kept_for, slots = ImageVolume("shop_app", "/spool"), (VolumeUser("shop_app", 1),)
+    h.put(Put(replace(new_volume(h.state, "spool", "node-w1"), kept_for=kept_for, left_by=slots)))
+    h.put(Put(replace(new_volume(h.state, "spool", "node-w2"), kept_for=kept_for, users=slots)))
+    entry = SavedVolume(
+        name="spool", node_id="node-w1", node_name="w1", restic_id="r", snapshot_id="s", taken_at=h.now
+    )
+    scope = SnapshotScope(reason="replaced", stack="shop", release=2)
+    manifest = Manifest(id="s", cluster_id="c", taken_at=h.now, volumes=(entry,), scope=scope)
+    assert moments.of_stack(h.state, "shop", manifest) == {("spool", "node-w2"): entry}
+    assert not moments.of_stack(h.state, "shop", replace(manifest, scope=None))  # there it is an old copy
 
 
 def test_network_storage_blocks_because_no_snapshot_has_it():

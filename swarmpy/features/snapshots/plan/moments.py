@@ -16,6 +16,7 @@ from swarmpy.plan.problem_types import DAY, HOUR
 from swarmpy.plan.releases import history
 from swarmpy.plan.releases.data import MAX_LEAD
 from swarmpy.plan.volume_lifecycle import sources
+from swarmpy.plan.volumes import kept
 from swarmpy.plan.volumes.saved import Key, data_of, short_time
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
@@ -113,7 +114,7 @@ def of_stack(state: ClusterState, stack: str, manifest: Manifest) -> Entries:
     is_own = is_own or any(one.snapshot == manifest.id for one in releases)
     if is_own and manifest.own_volumes == manifest.volumes:
         own = (one for one in manifest.volumes if one.taken_at > began_at - MAX_LEAD or not is_path(one.name))
-        return {(one.name, sources.holder_id(state, one)): one for one in sorted(own, key=_precedence)}
+        return dict(_for_slot(state, one) for one in sorted(own, key=_precedence))
     for release in releases:
         services.update(history.specs_of(state, release))
     used = [one for one in manifest.volumes if any(user.service in services for user in one.users)]
@@ -125,8 +126,19 @@ def of_stack(state: ClusterState, stack: str, manifest: Manifest) -> Entries:
             continue
         key = entry.name, sources.holder_id(state, entry)
         if key in present or (last and entry in used and entry.snapshot_id == last.snapshot_id):
-            found[key] = entry
+            found.update([_for_slot(state, entry)])
     return found
+
+
+def _for_slot(state: ClusterState, entry: SavedVolume) -> tuple[Key, SavedVolume]:
+    """Return the volume that the entry's tasks have now, and the entry under that volume's name.
+
+    A local copy can replace only its own volume.
+    """
+    key = entry.name, sources.holder_id(state, entry)
+    if not entry.copy:
+        key = kept.in_place_of(state, *key)
+    return key, replace(entry, name=key[0])
 
 
 def _precedence(entry: SavedVolume) -> tuple[bool, int]:

@@ -33,6 +33,7 @@ from swarmpy.plan.diagnostics import earlier_failures, release_outcome
 from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.releases.data import has_changed_other_data
+from swarmpy.plan.volumes.kept import in_place_of
 from swarmpy.plan.volumes.saved import return_command
 from swarmpy.state.cluster_state import ClusterState
 
@@ -222,7 +223,7 @@ def last_return(now: int, state: ClusterState, stack: str) -> render.Json | None
     if release is None or release.data is None or now > release.created_at + 7 * DAY:
         return None
     key = release.snapshot if _may_roll_back(stack) else ""
-    keys = [(one.name, one.target) for one in release.data.volumes]
+    keys = [in_place_of(state, one.name, one.target) for one in release.data.volumes]
     names = [] if coverage.is_whole(state, stack, keys) else sorted({name for name, _ in keys})
     if names and has_changed_other_data(state, stack, release.number, names):
         key = ""  # the undo would run earlier code on that data
