@@ -65,7 +65,7 @@ def check(
     Return warnings by service ID: for a task that was not searched, or while the choices cannot be made.
     """
     errors: dict[tuple[str, str], str] = {}
-    warnings = {}
+    warnings: dict[str, str] = {}
     again = "deploy again"
     for item in replaced:
         name = item.service.name
