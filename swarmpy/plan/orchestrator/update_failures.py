@@ -178,17 +178,33 @@ def rollback_command(state: ClusterState, service: Service) -> str:
 def return_advice(state: ClusterState, service: Service) -> str:
     """Return a clause with the command that undoes the service's failed release with its data, or "".
 
-    There is none right after another failed release, whose damage the snapshot may have.
+    There is none after another failed release, whose damage the snapshot may have.
     """
     latest = _latest_release(state, service)
     if latest is None or latest.data or service.name not in latest.changed or not repositories(state):
         return ""
-    releases = state.indexes["release", "stack"][latest.stack].values()
-    follows_failure = any(one.number == latest.number - 1 and one.state == "failed" for one in releases)
-    if latest.lacks_data or not latest.snapshot or follows_failure:
+    if latest.lacks_data or not latest.snapshot or _follows_failure(state, latest):
         return ""
     command = return_command(latest.stack, latest.snapshot)
     return f"; otherwise run '{command}' to return to the code and data from before release {latest.number}"
+
+
+def _follows_failure(state: ClusterState, release: Release) -> bool:
+    """Return whether an earlier release has failed, with no good new code or return to a snapshot since.
+
+    A rollback of code repairs no data, and neither does a change of settings, which has no snapshot.
+    """
+    releases = state.indexes["release", "stack"][release.stack].values()
+    for one in sorted(releases, key=lambda one: -one.number):
+        if one.number >= release.number:
+            continue
+        if one.has_replaced_data:
+            return False
+        if one.state == "failed":
+            return True
+        if one.state == "succeeded" and one.source != "rollback" and one.snapshot != "":
+            return False
+    return False
 
 
 def migration_note(source: str, command: str) -> str:

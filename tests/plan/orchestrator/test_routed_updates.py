@@ -8,14 +8,14 @@ from msgspec.structs import replace
 from swarmpy.model.commands import UpdateCluster
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.objects import Release, Repository, SnapshotSettings
+from swarmpy.model.objects import Release, ReleaseData, Repository, SnapshotSettings
 from swarmpy.model.route_probes import ANSWER, OPTIONAL, PASS, PREFER_PASS, SUCCEED
 from swarmpy.model.specs import service_view
 from swarmpy.model.specs.defaults import service_with_defaults
 from swarmpy.plan.diagnostics.drain_progress import departures
 from swarmpy.plan.http_routes import outages
 from swarmpy.plan.orchestrator.progress import compute_progress
-from swarmpy.plan.orchestrator.update_failures import fail_update
+from swarmpy.plan.orchestrator.update_failures import fail_update, return_advice
 from swarmpy.plan.releases import specs
 from swarmpy.state.changes import Put
 from tests.plan.orchestrator.routed_site import BIND, ROUTE, VOLUME, Site
@@ -394,3 +394,28 @@ def test_a_paused_update_names_the_snapshot_that_undoes_its_release(fields, is_n
     site.crash(site.newest())
     for text in (site.service.update.message, outages._advice(site.state, site.service)):
         assert ("otherwise run 'swarmpy stack rollback --data --at abc shop'" in text) is is_named
+
+
+@pytest.mark.parametrize(
+    ("between", "is_named"),
+    [
+        ({"source": "rollback"}, False),
+        ({"snapshot": ""}, False),
+        ({"snapshot": "def"}, True),
+        ({"source": "rollback", "data": ReleaseData(volumes=(), phase="done")}, True),
+    ],
+    ids=["code rollback", "settings", "good code", "return"],
+)
+def test_a_snapshot_that_may_have_an_earlier_failures_damage_is_not_advised(between, is_named):
+    site = Site(mount=BIND, affinity="auto")
+    raw = json.loads(site.service.spec)
+    raw["Labels"][NAMESPACE_LABEL] = "shop"
+    settings = SnapshotSettings(repository=Repository(location="built-in", password="p"))
+    site.put(
+        Put(replace(site.service, spec=json.dumps(raw))),
+        Put(replace(site.state.cluster, snapshots=settings)),
+        Put(Release(id="r2", stack="shop", number=2, state="failed", snapshot="before")),
+        Put(Release(id="r3", stack="shop", number=3, state="succeeded", **between)),
+        Put(Release(id="r4", stack="shop", number=4, changed=("web",), snapshot="abc")),
+    )
+    assert ("--at abc" in return_advice(site.state, site.service)) is is_named
