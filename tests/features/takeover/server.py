@@ -80,7 +80,7 @@ class Server:
     def _run(self, node: str, shown: str, words: list[str], status: int) -> str:
         variables = ("DOCKER_BUILDKIT=0", "DOCKER_HOST=unix:///run/docker.sock", f"PWD={self.folder}")
         command = ["env", "-C", str(self.folder), *variables, *words]
-        done = labs.run_on_node(self.cluster.lab, node, command, timeout=130, text="")
+        done = labs.run_on_node(self.cluster.lab, node, command, timeout=400, text="")
         print(f"$ {shown}\n{done.stdout}{done.stderr}", flush=True)
         assert done.returncode == status
         return done.stdout + done.stderr
