@@ -105,6 +105,48 @@ def test_a_release_that_no_client_reached_is_undone_with_its_data():
     run(script)
 
 
+def with_adminer(job):
+    """Return a file in which only `web` waits for the migration."""
+    after = {"migrate": {"condition": "service_completed_successfully"}}
+    return changed(
+        migrate={"image": job, "restart": "no", "depends_on": ["db"]},
+        web={"depends_on": after},
+        adminer={"image": "app:1", "depends_on": ["db"], "x-routes": ["db.test,port=80,tls=off"]},
+    )
+
+
+def test_a_failed_migration_is_undone_although_a_route_does_not_depend_on_it():
+    async def script(site):
+        project = await running(site)
+        output = await site.deploy("shop", with_adminer("misconfigured:2"), "--take-over", code=1)
+        assert "Compose runs project shop as before" in output
+        assert (project.old(), project.data()) == (SERVING, BEFORE)
+
+        output = await site.deploy("shop", with_adminer("job:1"), "--take-over")
+        assert output.count("this time it starts after shop_migrate") == 1
+        tasks = site.containers("shop", "adminer")
+        await site.deploy("shop", with_adminer("job:1"))
+        assert site.containers("shop", "adminer") == tasks != []
+
+    run(script)
+
+
+def test_https_is_not_taken_over_while_no_certificate_can_be_ordered():
+    async def script(site):
+        project = await running(site)
+        await site.cli("swarm update --acme-agree=false")
+        file = changed(web={"x-routes": ["shop.test,port=80"]})
+        refusal = await site.deploy("shop", file, "--take-over", code=1)
+        assert "shop.test would have no certificate" in refusal
+        assert "--acme-agree" in refusal
+        assert (project.old(), project.takeover) == (SERVING, None)
+        await site.deploy(
+            "shop", changed(web={"x-routes": ["shop.test,port=80,tls=internal"]}), "--take-over"
+        )
+
+    run(script)
+
+
 @pytest.mark.parametrize("flag", ["", "--data"])
 def test_after_traffic_the_data_stays_until_the_printed_command(flag):
     async def script(site):

@@ -5,11 +5,12 @@ from collections.abc import Collection, Iterable, Iterator
 
 from msgspec.structs import replace
 
+from swarmpy.features.routes.plan import certificates
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step
 from swarmpy.features.stacks.plan.deploy.model import Remarks, Survey
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.predecessor import Predecessor, project_nodes
-from swarmpy.features.takeover.plan import adoption, differences, phases, report
+from swarmpy.features.takeover.plan import adoption, differences, jobs_first, phases, report
 from swarmpy.features.takeover.plan.differences import Pair
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model import storage
@@ -76,6 +77,17 @@ def _drafted(
     return state
 
 
+def _uncertified(state: ClusterState, stack: str) -> Iterator[str]:
+    """Yield why hosts of the stack would get no certificate. Browsers would refuse a site that works now."""
+    own = {route.host for one in owned(state, SERVICE, stack) for route in one.requested.view.routes}
+    hosts: dict[str, list[str]] = {}
+    for host, item in certificates.needed(state).items():
+        if host in own and not certificates.served(state, item):
+            hosts.setdefault(certificates.obstacle(state, item), []).append(host)
+    for reason in filter(None, hosts):
+        yield f"{', '.join(hosts[reason])} would have no certificate: {reason}"
+
+
 class Project(Predecessor):
     """A project as its node has just described it.
 
@@ -129,7 +141,7 @@ class Project(Predecessor):
         )
 
     def adapted(self, state: ClusterState, stack: Stack) -> Stack:
-        """Give each unchanged image the digest that runs. Raises StackError, also for other projects."""
+        """Keep the digests that run, and put jobs first. Raises StackError, also for other projects."""
         if stack.is_partial:
             raise StackError("stack", stack.name, FailedPrecondition("a run takes over nothing"))
         obstacles = Obstacles(stack.name, stack.locations)
@@ -151,7 +163,7 @@ class Project(Predecessor):
                         remarks[view.name] = remarks.get(view.name, Remarks()).extended(notes=[note])
             services.append((compact_json(spec), auth))
         obstacles.check()
-        return dataclasses.replace(stack, services=tuple(services), remarks=remarks)
+        return jobs_first.ordered(dataclasses.replace(stack, services=tuple(services), remarks=remarks))
 
     def _running_image(self, state: ClusterState, stack: str, spec: ServiceSpec) -> str:
         """Return the image with the digest that runs, or "" if it has none to keep. Raises ClusterError."""
@@ -217,7 +229,7 @@ class Project(Predecessor):
                 obstacles.add_error(
                     "service", f"{stack.name}_{pair.old.service}", FailedPrecondition(message)
                 )
-        for message in self._left_behind(planned, takeover, pairs):
+        for message in (*self._left_behind(planned, takeover, pairs), *_uncertified(planned, stack.name)):
             obstacles.add_error("stack", stack.name, FailedPrecondition(message))
         obstacles.check()
         return [*steps, *report.steps(planned, takeover, self._found, pairs)], takeover
