@@ -46,7 +46,18 @@ class Conflict:
 def hosts_of(state: ClusterState, fresh: Mapping[str, HostUsage] | None = None) -> Hosts:
     """Return the nodes that are not down with their usage. `fresh` reports, by node ID, take precedence."""
     reports = {key: host_usage.sanitize(usage) for key, usage in (fresh or {}).items()}
-    return [(node, reports.get(node.id, node.host_usage)) for node in state.nodes if is_reachable(node)]
+    nodes = filter(is_reachable, state.nodes)
+    return [(node, reports.get(node.id) or _current_usage(state, node)) for node in nodes]
+
+
+def _current_usage(state: ClusterState, node: Node) -> HostUsage:
+    """Leave out the ports of containers that a take-over has just stopped. The node reports that later."""
+    usage = node.host_usage
+    for takeover in state.takeovers:
+        if (takeover.node_id, takeover.phase) == (node.id, "trial"):
+            owners = {f"container {one.name}" for one in takeover.project.containers}
+            usage = replace(usage, ports=tuple(one for one in usage.ports if one.owner not in owners))
+    return usage
 
 
 def messages(conflicts: Iterable[Conflict]) -> list[str]:

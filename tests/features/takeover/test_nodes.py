@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from swarmpy.agent import host_monitor
 from swarmpy.features.snapshots.plan import retention
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.takeover.plan import phases
@@ -101,6 +102,19 @@ def test_a_release_that_no_client_reached_is_undone_with_its_data():
         await project.start()
         await site.deploy("shop", FILE, "--take-over")
         assert project.data() == (b"rows migrated", b"files migrated")
+
+    run(script)
+
+
+def test_routes_get_the_old_proxys_port_before_the_node_reports_it_as_free(monkeypatch):
+    monkeypatch.setattr(host_monitor, "POLL_INTERVAL", 20.0)
+
+    async def script(site):
+        project = Project(site)
+        project.machine.dockerd.containers[project.ids["web"]].ports = (("tcp", 80, 80),)
+        await site.until(lambda: any(node.host_usage.ports for node in site.state.nodes))
+        await site.deploy("shop", FILE, "--take-over")
+        assert project.old() == STOPPED
 
     run(script)
 
