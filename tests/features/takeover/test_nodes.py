@@ -134,6 +134,7 @@ def test_a_failed_migration_is_undone_although_a_route_does_not_depend_on_it():
         project = await running(site)
         output = await site.deploy("shop", with_adminer("misconfigured:2"), "--take-over", code=1)
         assert "Compose runs project shop as before" in output
+        assert "may need longer to serve" in output
         assert (project.old(), project.data()) == (SERVING, BEFORE)
 
         output = await site.deploy("shop", with_adminer("job:1"), "--take-over")

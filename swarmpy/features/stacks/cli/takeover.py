@@ -107,7 +107,9 @@ def print_return(name: str, found: Json) -> None:
         data = f"data of which some may be from snapshot {found['snapshot']}"
     if not found["down"]:
         where = f"on node {found['node']}, on {data}"
-        echo(escape_control(f"Compose's containers run again {where}{_downtime(found)}"))
+        if found["downtime"] is not None:  # nothing probes them, so the site's own downtime is unknown
+            where += f"; they started after {found['downtime']:.1f} s, and may need longer to serve"
+        echo(escape_control(f"Compose's containers run again {where}"))
     if found["replaced"]:
         echo("What the stack had written is kept for a week. To get it back, run 'docker compose stop', and:")
         for command in found["restore_commands"]:
