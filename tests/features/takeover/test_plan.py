@@ -25,7 +25,7 @@ RUNS, NEWER = "sha256:" + "1" * 64, "sha256:" + "2" * 64
 ANONYMOUS = "a" * 64
 DATA = FoundMount(source="s_data", target="/data")
 MOUNT = {"Type": "volume", "Source": "s_data", "Target": "/data"}
-ROUTED = {ROUTES_LABEL: "shop.test,port=80"}
+ROUTED = {ROUTES_LABEL: "shop.test,port=80,tls=internal"}
 
 
 def found(*details, services=("web",), **fields):
