@@ -160,7 +160,10 @@ def _own_follow(
     user: User,
     command: c.ChangeVariables | c.RequestPoll | c.RequestRun | c.RecordComposeReading | c.ChooseOverride,
 ) -> None:
-    """Check the stack or preview. What follows is deployed by the stack's own user, within its grants."""
+    """Check that the user may deploy the stack or preview.
+
+    The resulting deployment runs as the stack's own user, within that user's grants.
+    """
     if command.stack not in with_previews(state, user):
         specs.check_stack(user, command.stack, f"stack {command.stack}")
 
@@ -258,7 +261,8 @@ def admit(
     check(state, user, command, rules.table.find(command).permission)
     try:
         changes, result = admit_command(now, state, command, voters, rules)
-    except ClusterError:  # a refusal comes first: a conflict would describe what another stack has
+    # Report a missing permission first, because a conflict error would reveal what another stack has.
+    except ClusterError:
         _check_as_sent(state, user, command)
         raise
     if isinstance(command, c.CreateService | c.UpdateService):
@@ -317,8 +321,10 @@ def _services(changes: list[Change]) -> Iterator[Service]:
 def _without_net_raw(
     state: ClusterState, command: c.CreateService | c.UpdateService, changes: list[Change]
 ) -> c.AnyCommand | None:
-    """Return the command with NET_RAW dropped, with which a task could pose as its neighbours. Return None
-    if it needs no change: a template that stays as it is must not restart its tasks.
+    """Return the command with the capability NET_RAW dropped, or None if it needs no change.
+
+    With NET_RAW, a task could impersonate its neighbours. An unchanged task template is left alone, so that
+    its tasks do not restart.
     """
     new = next(_services(changes), None)
     if new is None or (isinstance(command, c.UpdateService) and command.rollback == "previous"):
@@ -341,8 +347,9 @@ def _without_net_raw(
 def _without_old_credentials(
     state: ClusterState, command: c.CreateService | c.UpdateService, changes: list[Change], result: c.Result
 ) -> Admitted:
-    """Keep stored registry credentials with their repository. With another, they would be sent to a registry
-    of the deployer's choice, or fetch another stack's image.
+    """Drop a service's stored registry credentials if its image moves to another repository.
+
+    Otherwise they could be sent to a registry of the deployer's choice, or fetch another stack's image.
     """
     new = next(_services(changes), None)
     if command.auth or new is None or (old := state.services.get(new.id)) is None:

@@ -82,7 +82,7 @@ class Need(NamedTuple):
     detail: str = ""
     """What else must stay as it is for the setting to count as unchanged."""
     exact: bool = False
-    """Whether a wildcard does not cover it, because another stack uses it."""
+    """Whether only this exact grant will do, and no wildcard, because another stack uses the same name."""
     objection: str = ""
     """The harm that the grant would do, and what to do instead. No suggested command has such a grant."""
     preface: str = ""
@@ -160,7 +160,11 @@ def _routes(subject: Subject, _labels: Mapping[str, str]) -> Iterator[Grant | Ne
 
 
 def _joins_ingress(subject: Subject, _labels: Mapping[str, str]) -> Iterable[Grant]:
-    """Without the ingress network's isolation, the label lets tasks reach other stacks, as a route does."""
+    """Return the grant that the forward-auth label needs, if any.
+
+    Unless the ingress network is isolated, the label lets tasks reach other stacks. A route does that too, so
+    a stack that may have routes needs no further grant.
+    """
     may_have_routes = any(grant.kind == "host" for grant in subject.owner.grants)
     if may_have_routes or is_ingress_isolated(subject.owner.state):
         return ()
@@ -249,7 +253,8 @@ LABELS: dict[str, Rule] = {
     dependencies.OPTIONAL_LABEL: free,
     fixed.SKIPPED_LABEL: free,
     **_prefixed(free, "docker-socket", "image", "image.platforms"),  # checked with the mount or the image
-    **_prefixed(free, "default.docker-socket", "default.schedule-timezone"),  # the first with the mount
+    # The label `default.docker-socket` is checked with the mount.
+    **_prefixed(free, "default.docker-socket", "default.schedule-timezone"),
     **_prefixed(free, "default.socket-refusals"),
     **_prefixed(free, "checkpoint", "may-complete", "release-snapshot", "temporary"),
     **_prefixed(free, "compose", "docker-reading", "restart-in-place"),
@@ -293,7 +298,8 @@ def _image(subject: Subject, spec: container.ContainerSpec) -> Iterator[Grant]:
     owner = subject.owner
     name = repository_of(spec.image)
     if (image := find(owner.state, spec.image) or find_by_id(owner.state, spec.image)) is not None:
-        names = [repository_of(one) for one in (image.name, *image.tags)]  # the spec's is only its word
+        # Use the image's stored names, because the spec can give the image any name.
+        names = [repository_of(one) for one in (image.name, *image.tags)]
         if not owner.owns_image(image) and not any(owner.has_grant(Grant("image", one)) for one in names):
             yield Grant("image", name if name in names else names[0])
     elif _IMAGE_ID.fullmatch(spec.image) or name == ENGINE_REPOSITORY:
@@ -439,7 +445,8 @@ def _endpoint_options(subject: Subject, attachment: task.NetworkAttachment) -> I
         if key == ENDPOINT_SYSCTLS:
             for name, _, text in (entry.partition("=") for entry in value.split(",")):
                 yield Need("", Grant("sysctl", name), text)
-        elif key in fixed.OPTIONS:  # on a shared network, others may trust the address or send to it
+        # On a shared network, other stacks may trust a fixed address or send traffic to it.
+        elif key in fixed.OPTIONS:
             if found and stack_of(found) != subject.owner.stack and (address := fixed.parse(value)):
                 yield Grant("subnet", f"{address}/{128 if ':' in address else 32}")
         elif key not in FREE_ENDPOINT_OPTIONS:
@@ -447,7 +454,11 @@ def _endpoint_options(subject: Subject, attachment: task.NetworkAttachment) -> I
 
 
 def _constraints(subject: Subject, placement: task.Placement) -> Iterable[Grant]:
-    """A deployment ties a service to the IDs of the nodes with its folders, which have their own grants."""
+    """Return the grant `managers` if the constraints match only managers although there are workers.
+
+    Constraints on `node.id` are ignored if the service mounts a folder of a node. A deployment adds them to
+    tie the service to the nodes with its folders, and the folders need their own grants.
+    """
     mounts = (
         one for one in subject.spec.task_template.container.mounts if not api_socket.is_docker_socket(one)
     )
@@ -476,7 +487,10 @@ def private_listener(spec: service.ServiceSpec, target: int) -> str:
 
 
 def _objection_to_port(spec: service.ServiceSpec, target: int, protocol: str) -> str:
-    """Return why a container's port should not be published. Nobody can tell from a file that it is safe."""
+    """Return why a container's port should not be published.
+
+    Every port gets an objection, because a file cannot show that publishing it is safe.
+    """
     if private := private_listener(spec, target):
         return (
             f"could put {private} on the internet: remove it from `ports`. Services reach each other by "
@@ -491,7 +505,10 @@ def _objection_to_port(spec: service.ServiceSpec, target: int, protocol: str) ->
 
 
 def needs_grant(port: service.Port) -> bool:
-    """Return whether a deployer needs the port's grant. Otherwise the cluster chooses one that is free."""
+    """Return whether a deployer needs a grant for the port.
+
+    No grant is needed for an ingress port whose number the cluster chooses.
+    """
     return bool(port.published_port) or port_grant(port).kind == "host-port"
 
 

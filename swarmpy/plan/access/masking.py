@@ -26,7 +26,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 MIN_SECRET_LENGTH = 4
 LONG_PART = 32
-"""This much of a secret's beginning or end is masked wherever it stands."""
+"""The beginning or end of a secret is masked wherever it appears, if it has at least this many characters."""
 MAX_SECRET_BYTES = 16 << 10
 """A larger secret object is no credential, and is not searched for."""
 MESSAGES = {
@@ -35,7 +35,10 @@ MESSAGES = {
     "release": ("reason", "site_failure", "route_check.reason"),
     "checkpoint": ("reason", "failure"),
 }
-"""By kind, the fields that can quote a spec or a program's output. A build's arrive masked, with its log."""
+"""By kind, the fields that can quote a spec or a program's output.
+
+A build's messages are not listed: they arrive masked, with its log.
+"""
 _KINDS = ("stack", "Stack", "service", "network", "volume", "secret", "config", "image")
 _SWITCH = re.compile(r"true|false|none|null|enabled|disabled", re.IGNORECASE)
 _SETTING = re.compile(
@@ -49,7 +52,10 @@ _ASSIGNMENT = re.compile(r"(?<![\w-])([\w-]+)=[\"']?([^\s\"']+)")
 
 
 def is_harmless(name: str, value: str) -> bool:
-    """Return whether a value is plainly a setting. Under a credential's name, only a switch is."""
+    """Return whether a variable's value is plainly a setting, and no secret.
+
+    If the name suggests a credential, only a switch such as `true` counts as harmless.
+    """
     return bool(_SWITCH.fullmatch(value) or (_SETTING.fullmatch(value) and not suggests_credential(name)))
 
 
@@ -84,9 +90,10 @@ class Mask:
         return mask
 
     def reveal(self, names: Iterable[str]) -> None:
-        """Add public names. Masking a part of one would only tell its readers the value.
+        """Add public names, which are never masked.
 
-        A setting that is the name of a service in the Compose file is no secret at all.
+        Readers know these names, so masking a part of one would tell them the secret. A setting whose value
+        is the name of a service in the Compose file stops being a secret altogether.
         """
         self._public.update(names)
         self.secrets -= {word for word in self._settings if f"services.{word}" in self._public}
@@ -133,7 +140,8 @@ class Mask:
     def _spans(self, text: str, secret: str, wording: Collection[str]) -> Iterator[tuple[int, int]]:
         if secret[:MIN_SECRET_LENGTH] not in text and secret[-MIN_SECRET_LENGTH:] not in text:
             return
-        # A phrase that is no more than the secret would also match where a message quotes that.
+        # Skip phrases with no letters besides the secret: they would also match where a message quotes the
+        # secret.
         phrases = (one for one in wording if any(map(str.isalpha, one.replace(secret, ""))))
         readable = (name for name in (*self._public, *phrases) if secret in name)
         for name in sorted(readable, key=lambda name: (-len(name), name)):
@@ -180,7 +188,10 @@ def _followed_secrets(state: ClusterState, stack: str) -> frozenset[str]:
 
 
 def _task_secrets(state: ClusterState, task: Task) -> Iterator[str]:
-    """Yield the credentials that a task runs with. They may no longer be stored, or never have been."""
+    """Yield the credentials that a task runs with.
+
+    The stack's stored values may lack them, because they have changed since or were never stored.
+    """
     container = task.view.container
     check = container.healthcheck.test if container.healthcheck else ()
     pairs = [entry.partition("=")[::2] for entry in container.env]

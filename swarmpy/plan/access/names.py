@@ -27,7 +27,10 @@ _UNKNOWN_ID = "0" * 25
 def contested(
     owner: Owner, spec: ServiceSpec, network: Network, attachment: NetworkAttachment
 ) -> Iterator[str]:
-    """Yield the service's names on `network` that could divert others' clients. A template ends with *."""
+    """Yield the service's DNS names on `network` that could divert other services' clients.
+
+    A hostname template is yielded as a pattern that ends with *.
+    """
     visible = _networks_of_neighbours(owner, network)
     if not visible and stack_of(network) == owner.stack:
         return

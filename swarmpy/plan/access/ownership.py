@@ -23,7 +23,7 @@ _ASSIGNED_FIELD = re.compile(r"\{\{ *\.(?:Service\.ID|Task\.(?:ID|Name|Slot)|Nod
 
 
 def fitting_stacks(name: str) -> list[str]:
-    """Return the stacks that a name fits, shortest first."""
+    """Return the stack names that `name` could belong to as STACK_NAME, shortest first."""
     return [name[:end] for end, character in enumerate(name) if end and character == "_" and name[0] != "/"]
 
 
@@ -48,14 +48,17 @@ def name_pattern(template: str, service: str) -> str | None:
 
 
 def _overlap(one: str, other: str) -> bool:
-    """Return whether two names or patterns may mean the same."""
+    """Return whether two names or patterns may match the same name."""
     if "*" in one and "*" in other:
         return all(a == b for a, b in zip(one.partition("*")[0], other.partition("*")[0], strict=False))
     return fnmatchcase(one, other) or fnmatchcase(other, one)
 
 
 def _volumes_of(spec: ServiceSpec) -> Iterator[tuple[str, Mount]]:
-    """Yield the volume mounts, each with the pattern of its name. An anonymous one has its service's."""
+    """Yield the volume mounts, each with the pattern of its name.
+
+    An anonymous volume gets the pattern `SERVICE.*`.
+    """
     for mount in spec.task_template.container.mounts:
         if mount.type in ("", "volume") and (name := name_pattern(mount.source, spec.name)) != "*":
             yield name or f"{spec.name}.*", mount
@@ -149,7 +152,8 @@ class Owner:
     def _was_own(self, service: str, volume: str) -> bool:
         """Return whether a service that used the volume, and may be gone, belonged to this stack.
 
-        If both names share a longer prefix, they may be of a removed stack that had it as its name.
+        If the names of the service and the volume both begin with STACK_WORD_, they may belong to a removed
+        stack named STACK_WORD, so the service does not count.
         """
         if (found := self.state.service_named(service)) is not None:
             return stack_of(found) == self.stack
@@ -224,7 +228,10 @@ class Owner:
 
     @cached_property
     def _pulled_with_credentials(self) -> set[str]:
-        """The repositories that other stacks pull with credentials, and neither this one nor its source."""
+        """The repositories that other stacks pull with credentials.
+
+        Left out are those that this stack, or the stack that it was cloned from, also pulls with credentials.
+        """
         by_stack = [(item.stack, item.image) for item in self.state.release_specs.rows.values() if item.auth]
         for item in self.state.services.rows.values():
             used = (*specs_of(item), service_view(item.previous_spec))

@@ -1,4 +1,4 @@
-"""What a deployer's view has of snapshots: enough to be told the same ways back as an admin."""
+"""The part of the snapshots that a deployer sees: enough to get the same restore advice as an admin."""
 
 from collections.abc import Collection, Iterable, Iterator, Set
 
@@ -11,7 +11,10 @@ HIDDEN_CAUSE = "ask an admin for the cause"
 
 
 def redacted_settings(settings: SnapshotSettings) -> SnapshotSettings:
-    """Keep only what decides whether a volume is stored. Without a schedule, no snapshot seems overdue."""
+    """Return the snapshot settings with only the exclusions, which decide whether a volume is stored.
+
+    The schedule is left out, so no snapshot seems overdue to a deployer.
+    """
     repository = Repository(location="", password="")
     return SnapshotSettings(repository=repository, exclude=settings.exclude)
 

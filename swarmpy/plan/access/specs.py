@@ -1,8 +1,9 @@
 """Whether a deployer may store a spec: its stack, its name, and the grants that its fields need.
 
 An admin may have given a service something for which its stack has no grant. If that is a port or another of
-`KEPT_KINDS`, the service keeps it through any update. Anything else serves whatever the container runs, so a
-deployer may then change only how many tasks run and when, or return to an earlier spec that had it too.
+`KEPT_KINDS`, the service keeps it through any update. Any other such setting gives power to whatever program
+the container runs. A deployer may then change only how many tasks run and when, or return to an earlier spec
+that had the setting too.
 """
 
 import shlex
@@ -125,9 +126,10 @@ def check_additions(state: ClusterState, user: User, old: Service | None, spec: 
 def service_needs(
     state: ClusterState, user: User, old: Service | None, spec: ServiceSpec, declared: Collection[Grant] = ()
 ) -> tuple[list[Need], list[Need]]:
-    """Return the grants that only `spec` lacks, and those that `old` lacks too. It may be unresolved, and
-    refer to the `declared` objects that its stack has yet to create. Raises PermissionDenied if no grant
-    would help.
+    """Return two lists of missing grants: those that only `spec` needs, and those that `old` needs too.
+
+    `spec` may be unresolved, and may refer to the `declared` objects that its stack has yet to create. Raises
+    PermissionDenied if no grant would help.
     """
     stack = spec.labels.get(NAMESPACE_LABEL, "")
     check_stack(user, stack, f"service {spec.name}")
@@ -171,8 +173,10 @@ def _joined_needs(owner: Owner, spec: ServiceSpec) -> Iterator[Need]:
 
 
 def _joined(owner: Owner, spec: ServiceSpec) -> list[ServiceSpec]:
-    """Return the specs of the services whose namespaces `spec` joins, directly or not, and of those that join
-    its PID namespace, where it sees their files and variables.
+    """Return the specs of the services that `spec` gains access to through shared namespaces.
+
+    These are the services whose namespaces it joins, directly or not, and the services that join its PID
+    namespace, because it sees their files and variables there.
     """
     state = owner.state
     found = [spec]
@@ -189,14 +193,17 @@ def _joined(owner: Owner, spec: ServiceSpec) -> list[ServiceSpec]:
 
 
 def _possible_specs(state: ClusterState, service: Service) -> list[ServiceSpec]:
-    """Return what the service runs, or may come to run without a command that is checked."""
+    """Return the specs that the service runs, or may come to run without another permission check."""
     live = (task for task in state.tasks_of(service.id) if task.status.state not in TERMINAL)
     previous = [service_view(service.previous_spec)] if _may_roll_back(state, service) else []
     return [*specs_of(service), *_running_specs(service, live), *previous]
 
 
 def _may_roll_back(state: ClusterState, service: Service) -> bool:
-    """Return whether the update can still fail. A verdict on its stack's routes can fail a completed one."""
+    """Return whether the service's update can still fail and be rolled back.
+
+    Even a completed update can, while its stack's release awaits the verdict on its routes.
+    """
     update = service.update
     if update is None or not service.previous_spec:
         return False
@@ -210,7 +217,10 @@ def _shared(spec: ServiceSpec) -> Shared:
 
 
 def _passes_to_sharers(need: Need) -> bool:
-    """Whoever is in a service's network namespace can answer on its ports, routes and names."""
+    """Return whether a service that joins another's namespaces gains what `need` allows.
+
+    Ports, routes and DNS names count, because any process in the network namespace can answer on them.
+    """
     return is_powerful(need) or need.grant.kind in ("alias", "host", "host-port", "port")
 
 
@@ -268,7 +278,10 @@ def _approved(state: ClusterState, service: Service) -> Iterator[Any]:
 
 
 def _essence(state: ClusterState, spec: ServiceSpec) -> tuple[Any, ...]:
-    """Return what decides what a service runs, where, and who reaches it. Templates can read its labels."""
+    """Return the parts of a spec that decide what a service runs, where, and who reaches it.
+
+    The service's labels are included, because templates can read them.
+    """
     template = without_restarts(spec.task_template)
     networks = tuple(  # releases keep networks by name
         replace(one, target=state.networks[one.target].name) if one.target in state.networks else one
@@ -286,8 +299,9 @@ def without_restarts(template: TaskTemplate) -> TaskTemplate:
 
 
 def keeps_net_raw_dropped(state: ClusterState, old: Service, desired: ServiceSpec) -> bool:
-    """Return whether an admin's deployment keeps the drop of NET_RAW that a deployer's has added to `old`.
-    Otherwise the same file would replace every task, the database's too.
+    """Return whether an admin's deployment must keep NET_RAW dropped, as a deployer's deployment left `old`.
+
+    Otherwise deploying the same file as an admin would replace every task, including the database's.
     """
     stack = stack_of(old)
     new = desired.task_template.container
@@ -311,7 +325,10 @@ def check_task_access(state: ClusterState, user: User, task: Task) -> None:
 
 
 def _powers(owner: Owner, service: Service, tasks: Iterable[Task]) -> list[Need]:
-    """Return the powerful settings without a grant in the service, and in tasks that may be older than it."""
+    """Return the powerful settings that lack a grant, in the service's specs and in its `tasks`.
+
+    The tasks may still run an older spec.
+    """
     specs = (*_running_specs(service, tasks), *specs_of(service))
     needed = (need for spec in specs for need in (*fields.needs(owner, spec), *_joined_needs(owner, spec)))
     return [need for need in needed if is_powerful(need)]

@@ -45,7 +45,10 @@ CLUSTER_FIELDS = (
     *("acme", "internal_ca", "wireguard", "ingress_isolation", "history_bytes", "memory_guard"),
     *("replace_ejected", "health_grace", "repairs_paused_until"),
 )
-"""The fields of the cluster object that reports need. All others have their defaults in a view."""
+"""The fields of the cluster object that reports need.
+
+All other fields have their default values in a view.
+"""
 _PASSWORD_HASH = re.compile(r"(basic-auth *= *[^:,;\n]*:)[^,;\n]*")
 _NO_HASH = f"$6$hidden${'.' * 86}"
 """Takes the place of a route's password hash. The route must stay valid to be listed."""
@@ -160,8 +163,10 @@ SELECTORS: dict[str, Selector | None] = {
     "snapshot-placement": None,
     "takeover": None,
 }
-"""By kind, the objects that a user sees who is limited to some stacks. A viewer of all stacks sees all of
-them. A kind with None, or without an entry, is for admins only, but a deployer gets a part of the snapshots.
+"""By kind, the selector of the objects that a user with only some stacks sees.
+
+A viewer of all stacks sees every object of these kinds. A kind with None, or without an entry, is for admins
+only, except that a deployer sees a part of the snapshots.
 """
 
 
@@ -188,7 +193,10 @@ def redact_spec(text: str, secrets: frozenset[str] = frozenset()) -> str:
 
 
 def _hide_commands(container: dict[str, Any], labels: dict[str, str]) -> None:
-    """Hide them whole: a password may be split into words, or come from a client's environment."""
+    """Replace commands, arguments, health checks and hooks with `***`.
+
+    They are hidden whole, because a password may be split into words, or come from a client's environment.
+    """
     for key in ("Command", "Args"):
         if container.get(key):
             container[key] = ["***"]
@@ -201,7 +209,9 @@ def _hide_commands(container: dict[str, Any], labels: dict[str, str]) -> None:
 
 
 def _mask_text(container: dict[str, Any], labels: dict[str, str], mask: Mask) -> None:
-    """Mask the fields of free text. swarmpy's own labels must stay valid, and Docker's are names."""
+    """Mask secrets in the free-text fields of a container and in labels. swarmpy's own labels are skipped
+    because they must stay valid, and Docker's stack labels because they hold only names.
+    """
     for key in container.keys() & {"Dir", "Hostname", "User"}:
         container[key] = mask.apply(container[key])
     for found in (labels, container.get("Labels", {})):
@@ -262,8 +272,10 @@ class View:
         return self._last[1]
 
     def for_explain(self, view: ClusterState) -> ClusterState:
-        """Add what the hidden tasks reserve on their nodes, and nothing that identifies them. Also add the
-        snapshot settings, of which an explanation says only whether they exist.
+        """Return `view` with what `explain` needs besides.
+
+        That is what the hidden tasks reserve on their nodes, with nothing that identifies those tasks, and
+        the snapshot settings. An explanation says only whether these settings exist.
         """
         state = self._last[0] if self._last else view
         if view.cluster and state.cluster:
