@@ -1,4 +1,4 @@
-"""Gives a service that mounts the Docker socket read-only the label of the read-only API."""
+"""Adds the label that selects the read-only API to a service that mounts the Docker socket read-only."""
 
 from typing import Any
 
@@ -44,7 +44,11 @@ def as_admitted(spec: ServiceSpec, old: Service | None) -> ServiceSpec:
 
 
 def warnings(old: Service | None, new: Service, sent: str) -> tuple[str, ...]:
-    """Name the label that gives more, if the service begins to have one that its `sent` spec lacks."""
+    """Warn when admission has newly limited the service to the read-only API.
+
+    The warning names the label that gives full access. There is none if the `sent` spec sets the label
+    itself.
+    """
     before = _container(old)
     if new.view.task_template.container.labels.get(LABEL) != READ_ONLY:
         return ()

@@ -83,10 +83,10 @@ def is_in_sequence(service: Service, version: int, spec: ServiceSpec) -> bool:
 
 
 def check_not_scaling(service: Service, updated: Service, command: UpdateService) -> None:
-    """Reject an update of nothing but an autoscaled service's count. Raises FailedPrecondition.
+    """Reject an update that changes only an autoscaled service's replica count. Raises FailedPrecondition.
 
-    Such a client sends back the spec that it read, which has the `Runtime` that admission adds. `docker stack
-    deploy` does not: the count in its file is only the initial one.
+    A client that scales sends back the spec that it read, so that spec has the `Runtime` that admission adds.
+    A spec from `docker stack deploy` has no `Runtime`, and passes: its count is only the initial one.
     """
     old = service.requested.view
     sent = parse_spec(command.spec)
@@ -118,7 +118,8 @@ def _comparable(spec: ServiceSpec) -> Any:
 def settle_count(
     old: Service | None, new: Service, sent: ServiceSpec, *, stale: bool = False
 ) -> tuple[Service, tuple[str, ...]]:
-    """Return a created or updated service with the count that it gets, and a warning if it asked for another.
+    """Return a created or updated service with its actual replica count, and a warning if the spec asked for
+    another count.
 
     `sent` is the spec before defaults were applied. If it is `stale`, its count may be an earlier one of the
     autoscaler's.

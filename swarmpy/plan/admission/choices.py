@@ -18,9 +18,12 @@ from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_VALUES = 100
-"""For one service or stack."""
+"""The most choices that one service or stack can have."""
 MAX_UNUSED_NAMES = 100
-"""How many names that nothing has can have choices, for each first word of a name."""
+"""How many names without a service or stack can have choices.
+
+Names are counted by their part before the first underscore.
+"""
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}")
 
 
@@ -66,7 +69,10 @@ def _set(_now: int, state: ClusterState, command: SetChoices) -> Admitted:
 
 
 def _without(stored: set[Choice], removed: list[Choice]) -> set[Choice]:
-    """Remove choices. One without a value stands for all of its kind. Raises NotFound."""
+    """Return the `stored` choices without the `removed` ones.
+
+    Raises NotFound. A removed choice without a value removes all choices of its kind.
+    """
     left = set(stored)
     for one in removed:
         matching = {other for other in stored if other.kind is one.kind and one.value in ("", other.value)}
@@ -86,7 +92,11 @@ def _exists(state: ClusterState, scope: str, name: str) -> bool:
 
 
 def _check_unused_name(state: ClusterState, scope: str, name: str) -> None:
-    """Refuse a name of the other scope, and limit the rest. One stack cannot use up another's share."""
+    """Check a name that gets choices although no service or stack of this scope has it.
+
+    Refuse a stack's name for a service's choice, and the reverse. Also limit the number of unused names. The
+    limit applies per prefix, so that one stack cannot use up another's share.
+    """
     other = "stack" if scope == "service" else "service"
     if _exists(state, other, name):
         example = f"{name}_SERVICE" if scope == "service" else "that of its stack"
@@ -114,7 +124,10 @@ def packed(key: str, chosen: set[Choice]) -> Choices:
 
 
 def notes(_now: int, state: ClusterState, service: Service) -> Iterator[str]:
-    """Say which choices apply to a service. A new one may have them from an earlier one of its name."""
+    """Say which choices apply to a service.
+
+    A new service may inherit them from an earlier service of the same name.
+    """
     for one in applying(state, "service", service.name):
         yield f"a setting applies ({one.summary}): '{one.removal}' ends it"
 
@@ -127,7 +140,7 @@ def added(state: ClusterState, chosen: list[Choice]) -> list[Change]:
 
 
 def of_stack(state: ClusterState, stack: str) -> list[Choices]:
-    """Return the objects of a stack and of its services, also of those that do not exist now."""
+    """Return the stored choices of a stack and of its services, including services that do not exist now."""
 
     def is_own(item: Choices) -> bool:
         if item.scope == "stack":
@@ -140,7 +153,7 @@ def of_stack(state: ClusterState, stack: str) -> list[Choices]:
 
 
 def after_update(state: ClusterState, new: Service) -> Admitted:
-    """End `scratch` where an update changes what it was chosen for."""
+    """End the `scratch` choice for each path where an update changes what the choice was made for."""
     key = f"service/{new.name}"
     stored = set(unpacked(state.choices.get(key)))
     paths = scratch.replaced_paths(state, new.name, new.view.task_template.container)
@@ -156,7 +169,10 @@ def after_update(state: ClusterState, new: Service) -> Admitted:
 
 
 def after_service_removal(state: ClusterState, service: Service) -> list[Delete]:
-    """Delete a service's choices, unless its name is its stack's, whose next release may bring it back."""
+    """Delete a removed service's choices, unless the service is named STACK_NAME after its stack.
+
+    The stack's next release may bring such a service back.
+    """
     stack = service.view.labels.get(NAMESPACE_LABEL)
     key = f"service/{service.name}"
     if (stack and service.name.startswith(f"{stack}_")) or key not in state.choices:
@@ -165,7 +181,11 @@ def after_service_removal(state: ClusterState, service: Service) -> list[Delete]
 
 
 def after_stack_removal(state: ClusterState, stack: str) -> list[Delete]:
-    """Delete a stack's choices. Until the gate opens, conversions derive them, and the log has none."""
+    """Delete a removed stack's choices.
+
+    Until the feature gate opens, choices are derived by migrations and the Raft log has none, so nothing is
+    deleted.
+    """
     if not gate_is_open(state):
         return []
     return [Delete("choice", item.id, "stack removed") for item in of_stack(state, stack)]

@@ -125,7 +125,10 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> Admitted:
 
 
 def _ended_sessions(state: ClusterState, old: Cluster, new: Cluster) -> list[Put]:
-    """Sign everyone out if the dashboard's address changes. Open pages send their session to the old host."""
+    """Sign everyone out if the dashboard's address changes.
+
+    Pages that are still open would send their session to the old host.
+    """
     if old.view.labels.get(DASHBOARD_LABEL) == new.view.labels.get(DASHBOARD_LABEL):
         return []
     return [Put(replace(user, sessions=()), "dashboard changed") for user in state.users if user.sessions]
@@ -150,7 +153,10 @@ def add_pools(_now: int, state: ClusterState, command: AddPools) -> Admitted:
 
 
 def pause_repairs(now: int, state: ClusterState, command: PauseRepairs) -> Admitted:
-    """Set the end of the pause. One that ends now is left to `pause.expire`, like any other."""
+    """Set the time at which the pause of repairs ends.
+
+    A pause that ends now is cleared by `pause.expire`, like any other.
+    """
     cluster = require_cluster(state)
     if not 0 <= command.duration <= MAX_PAUSE_HOURS * HOUR:
         raise InvalidArgument(

@@ -16,7 +16,10 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def is_scheduled(old: Service | None, new: Service) -> bool:
-    """Return whether a create or update must start no run. That includes the one that removes a schedule."""
+    """Return whether the job has or had a schedule, so that a create or update must start no run.
+
+    The update that removes a schedule starts none either.
+    """
     had_schedule = old is not None and old.runs is not None and runs.schedule_of(old) is not None
     return had_schedule or runs.schedule_of(new) is not None
 
@@ -36,7 +39,8 @@ def apply_spec(now: int, state: ClusterState, old: Service | None, new: Service)
     if old is None:
         return replace(new, runs=JobRuns(due=due, default_timezone=zone), last_execution=0)
     if old.runs is not None and _timing(runs.schedule_of(old)) == _timing(schedule):
-        due = old.runs.due  # it may have passed a moment ago, with its run yet to start
+        # Keep the due time: it may have passed a moment ago, and its run may not have started yet.
+        due = old.runs.due
     status = old.runs or JobRuns(history=_adopt_iteration(state, old))
     status = replace(status, due=due, default_timezone=zone, history=runs.trim(new, status.history))
     new = replace(new, runs=status, spec_version=old.spec_version, update=None)
@@ -86,7 +90,10 @@ def _timing(schedule: Schedule | None) -> tuple[str, str, bool] | None:
 
 
 def _adopt_iteration(state: ClusterState, job: Service) -> tuple[JobRun, ...]:
-    """Return the first history of a job that gets a schedule: its iteration, if that is still in progress."""
+    """Return the initial run history of a job that gets a schedule.
+
+    It holds the job's current iteration if that is still in progress, and is otherwise empty.
+    """
     if not _has_unfinished_task(state, job):
         return ()
     return (JobRun(number=1, state=runs.RUNNING, iteration=job.spec_version, started_at=job.last_execution),)

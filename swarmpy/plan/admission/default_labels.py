@@ -1,8 +1,8 @@
 """The service labels `io.swarmpy.default.NAME`, which give a service another default.
 
-An upgrade writes one where a default has changed under a service, and an operator to cure a problem. No file
-has it then, so it outlasts the updates that leave it out. It ends when the service makes the choice itself,
-or has no use for it any more.
+An upgrade writes such a label where a default has changed for an existing service. An operator may set one to
+cure a problem. No stack file has the label then, so it survives updates that leave it out. It is removed when
+the service makes the choice itself, or no longer has a use for it.
 """
 
 from collections.abc import Callable, Iterator
@@ -26,7 +26,7 @@ class DefaultLabel(NamedTuple):
     flags: str
     """The flags of `service update` that end it."""
     usual: str | None = None
-    """The value that ends it, if no label `io.swarmpy.NAME` does."""
+    """The value that removes the label, for a setting that has no label `io.swarmpy.NAME` to do so."""
 
     def is_on(self, spec: ServiceSpec) -> bool:
         """Return whether the spec has the label, and it has an effect there."""

@@ -29,7 +29,8 @@ def dependency_warnings(state: ClusterState, old: Service | None, new: Service) 
     """Warn of a new dependency that does not exist, or that must be healthy and may have no health check."""
     for name, condition in _added(old, new.view).items():
         if (other := state.service_named(name)) is None:
-            if not is_owner(new, name):  # a deployment stores that after its sharers
+            # A deployment stores the owner of shared namespaces after the services that join them.
+            if not is_owner(new, name):
                 yield f"dependency {name} does not exist: {new.name} cannot start or be updated until it does"
         elif condition == dependencies.HEALTHY:
             health = other.requested.view.task_template.container.healthcheck

@@ -1,4 +1,6 @@
-"""Releases the services that wait for dependencies by admitting their held specs, and reports the others."""
+"""Releases held services whose dependencies are met, by admitting their held specs, and reports why the
+others still wait.
+"""
 
 from collections.abc import Iterator
 

@@ -52,7 +52,8 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
     _require_ingress(state)
     if not spec.routes:
         return
-    if NAMESPACE_LABEL not in spec.labels:  # a deployment may create the service that is asked later
+    # A stack's deployment may create the forward-auth service after this one.
+    if NAMESPACE_LABEL not in spec.labels:
         check_forward_auth(state, spec)
     if (dashboard := settings.dashboard_route) and any(one.host == dashboard.host for one in spec.routes):
         raise AlreadyExists(f"{dashboard.host} is the host of the dashboard: give the route another host")
@@ -76,7 +77,10 @@ def check_forward_auth(state: ClusterState, spec: ServiceSpec) -> None:
 
 
 def check_own_ports(state: ClusterState, spec: ServiceSpec) -> None:
-    """Refuse a routed service that also publishes a port of the proxy, as it did before it had routes."""
+    """Refuse a service with routes that also publishes one of the proxy's ports.
+
+    Typically the port is left over from before the service had routes.
+    """
     if not spec.routes:
         return
     numbers = _numbers(cluster_settings(state))
@@ -180,7 +184,10 @@ def _check_claims(spec: ServiceSpec, old: Service | None, others: Iterable[Servi
 
 
 def _check_default_port(state: ClusterState, spec: ServiceSpec) -> None:
-    """Refuse a new route whose port is known to be unclear. Otherwise the first task to start says so."""
+    """Refuse a new route if a running task of the same image shows that the route's port is unclear.
+
+    Without such a task, the first task to start reports the problem.
+    """
     if (service := state.service_named(spec.name)) is None:
         return
     known = set(service.view.routes)
@@ -214,9 +221,10 @@ def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator
 
 
 def _gap_remedy(state: ClusterState, service: Service) -> str:
-    """Return how its tasks could run side by side, or "" if nothing suggests that this is safe.
+    """Return advice on how old and new tasks could run side by side, or "" if nothing suggests that is safe.
 
-    Another writer of its volumes suggests so, but only the owner knows, and may have set an order.
+    Another service that writes to the same volumes suggests that it is safe. But only the service's owner
+    knows, so there is no such advice if the spec sets an update order.
     """
     spec = service.view
     sample = new_task(state.at, state, service, 1, origin="volume")

@@ -14,7 +14,10 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def check(state: ClusterState, spec: ServiceSpec) -> None:
-    """Check a spec as that of an owner, and as that of a sharer. Either may be stored first."""
+    """Check a spec both as the owner of namespaces that others join, and as a sharer that joins another's.
+
+    Either service may be stored first.
+    """
     for sharer in sorted(state.services_joining(spec.name), key=lambda one: one.name):
         latest = sharer.requested.view
         if _same_stack(latest, spec) and shared_in(latest.task_template).owner:
@@ -42,7 +45,10 @@ def check(state: ClusterState, spec: ServiceSpec) -> None:
 
 
 def check_departure(old: Service, spec: ServiceSpec) -> None:
-    """Refuse to put a sharer on other networks by a client that may just have ignored `network_mode`."""
+    """Refuse an update that takes a sharer out of its owner's network, unless the spec is from Compose.
+
+    Another client, such as `docker stack deploy`, may simply have ignored `network_mode`.
+    """
     before = shared_in(old.requested.view.task_template)
     if NETWORK in before.namespaces and not _is_offline(spec) and not is_from_compose(spec.labels):
         raise FailedPrecondition(
@@ -70,7 +76,11 @@ def _check_owner(owner: ServiceSpec, sharer: ServiceSpec) -> None:
 
 
 def _check_network(spec: ServiceSpec, owner: str) -> None:
-    """The spec has the network `none`, so that whatever does not know the label gives it no other."""
+    """Refuse network settings of its own on a service that uses the network of `owner`.
+
+    Its spec must have the network `none`, so that code that does not know the label attaches it to no other
+    network.
+    """
     container = spec.task_template.container
     subject = f"service {spec.name} uses the network of {owner}"
     if spec.routes:

@@ -360,7 +360,10 @@ def _allocate_subnets(state: ClusterState, spec: NetworkSpec, network_id: str) -
 def _allocate_ula_subnet(
     state: ClusterState, spec: NetworkSpec, network_id: str, taken: Iterable[str]
 ) -> str:
-    """Pick an IPv6 subnet. The ingress network's derives from the cluster ID, so it survives re-creation."""
+    """Pick an IPv6 subnet.
+
+    The ingress network's subnet derives from the cluster ID, so it survives re-creation.
+    """
     if spec.ingress and state.cluster is not None:
         subnet = pools.cluster_ula_subnet(state.cluster.id)
         if not any(addressing.overlaps(subnet, other) for other in taken):

@@ -256,7 +256,10 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> Admi
 
 
 def _has_rebooted(old: NodeDescription, new: NodeDescription) -> bool:
-    """A boot ID from a restored backup is too old to tell."""
+    """Return whether a node's boot ID has changed.
+
+    A boot ID from a restored backup does not count, because it is too old to show a recent reboot.
+    """
     return bool(old.boot_id and new.boot_id) and old.boot_id != new.boot_id and not old.unconfirmed
 
 

@@ -30,7 +30,7 @@ class Need:
 
     scope: SnapshotScope
     required: dict[Key, set[str]]
-    """The volumes without whose copy the release fails, each with the services that make it so."""
+    """The volumes that must be copied or the release fails, each with the services that require its copy."""
     is_rollback: bool = False
 
 
@@ -43,11 +43,12 @@ def need(state: ClusterState, commands: Iterable[AnyCommand], *, rollback: bool 
     members = history.service_names(state, stack) if stack else set()
     names = members.union(spec.name for spec in specs)
     data = data_of(state, names)
-    optional = data.keys() - recorded_data_of(state, names).keys()  # or it could hold up its own repair
+    # Data without a record is optional. Otherwise it could hold up the release that repairs it.
+    optional = data.keys() - recorded_data_of(state, names).keys()
     unwritten = uses.unwritten(state, mounts_of(state, names))
     optional.update(key for key in data if key[0] in unwritten)
     is_waived = rollback or is_chosen(state, OPTIONAL_SNAPSHOT, stack)
-    for spec in specs:  # an import or a restore may have filled a volume that it has yet to use
+    for spec in specs:  # An import or a restore may have filled a volume that the service has not used yet.
         sources = (mount.source for mount in spec.task_template.container.mounts)
         for volume in (one for name in sources for one in state.volumes_named(name) if one.unclaimed):
             data.setdefault((volume.name, volume.node_id), set()).add(spec.name)
@@ -69,7 +70,10 @@ def need(state: ClusterState, commands: Iterable[AnyCommand], *, rollback: bool 
 
 
 def within(state: ClusterState, wanted: Need, release: Release) -> Need | None:
-    """Return what is left to do for a request that is a further part of `release`."""
+    """Return the snapshot that is still needed when a request is a further part of `release`, or None.
+
+    Volumes that the release's snapshots already cover, or that are newer than the release, are left out.
+    """
     scope = replace(wanted.scope, release=release.number)
     covered = {
         (one.name, one.node_id)

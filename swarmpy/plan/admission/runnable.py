@@ -1,8 +1,8 @@
 """Validation of container specs that no Engine could run, so that they are rejected instead of retried.
 
 These rules hold on every Linux node, regardless of Engine version and plugins. Node-specific errors are
-reported when the task starts. Templated values (environment, hostname, mounts) are left to `limits`, as is
-every new rule, which stored services may break.
+reported when the task starts. Templated values (environment, hostname, mounts) are checked in `limits`. Every
+new rule belongs there too, because stored services may break it.
 """
 
 import posixpath

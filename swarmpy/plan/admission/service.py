@@ -246,9 +246,10 @@ def _apply_rollback(now: int, state: ClusterState, service: Service) -> Service:
 
 
 def _with_stack_settings(state: ClusterState, service: Service) -> Service:
-    """Give the previous spec the stack's present settings, in place of those of its time.
+    """Give the service's previous spec the stack's current settings, in place of those that it had then.
 
-    If it thereby gets its first route or loses its last, it is a version that no task runs.
+    If the spec thereby gets its first route or loses its last, no task runs that version, so it gets a new
+    spec version.
     """
     stack = history.stack_of(service)
     if not stack or not service.previous_spec:
@@ -304,9 +305,10 @@ def apply_update(
 
 
 def _keeps_rollback_target(state: ClusterState, service: Service, spec: str, *, changed: bool) -> bool:
-    """Return whether a change during an unfinished update leaves the previous spec as it is. Scaling does. So
-    does a new version of a service that routes depend on, because the one in between is not known to work.
-    The exception is a return to the previous spec after its tasks have stopped.
+    """Return whether a change during an unfinished update keeps the previous spec as the rollback target.
+
+    Scaling keeps it. So does a new version of a service that routes depend on, because the unfinished version
+    is not known to work. The exception is a return to the previous spec after its tasks have stopped.
     """
     if service.update is None or service.update.state not in UNFINISHED_UPDATE_STATES:
         return False
@@ -337,8 +339,9 @@ def _stays_failed(state: ClusterState, service: Service, spec: ServiceSpec, *, c
 
 
 def _continues_update(state: ClusterState, service: Service, *, changed: bool) -> bool:
-    """Return whether an update that routes depend on keeps its status, as when the service is scaled. Swarm
-    clears that, and then takes no failure action for the slots that are already in flight.
+    """Return whether an update that routes depend on keeps its status, as when the service is scaled.
+
+    Swarm clears the status, and then takes no failure action for the slots that are already in flight.
     """
     return not changed and is_updating(service) and affects_routes(state, service)
 

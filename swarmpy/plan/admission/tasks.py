@@ -38,13 +38,13 @@ TASK_OVERHEAD_BYTES = 1_000
 """Estimated size of a task, excluding its template."""
 MAX_IMAGE_VOLUMES = 4
 MAX_PATH_LENGTH = 200
-"""What is stored of the volumes that a task's image declares."""
+"""Limits on the number and path length of the image's declared volumes that a task's status stores."""
 MAX_KEPT_FILES = MAX_KEPT_VOLUMES = 16
 """How many of its image's volumes a task can keep."""
 MAX_ROUTE_LENGTH = 253 + 200
 """The longest host and path of a route."""
 HEALTHY_RESET = 600 * SECOND
-"""A task that has been healthy for this long starts `TaskHealth.restarts` again."""
+"""When a task has been healthy for this long, its count `TaskHealth.restarts` is reset."""
 
 
 def report(now: int, state: ClusterState, command: ReportTasks) -> Admitted:
@@ -142,7 +142,7 @@ def _transition(now: int, task: Task, status: TaskStatus) -> Task | None:
 def _can_be_mounted(path: str, name: str) -> bool:
     """Return whether the path and name that a node reports for an anonymous volume are valid.
 
-    The Engine makes up the names of volumes as it does the IDs of containers.
+    The Engine generates the name of an anonymous volume in the same format as a container ID.
     """
     is_path = path.startswith("/") and path != "/" and path == posixpath.normpath(path) and path.isprintable()
     is_name = len(name) == 64 and is_container_id(name)

@@ -212,8 +212,10 @@ def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
 
 
 def _taken_over(state: ClusterState, copy: Volume, served: set[str]) -> set[VolumeUser]:
-    """Return the slots that leave `copy` for an imported one: one of each service that is not `served` there
-    yet. Those of a shared volume go together or not at all, and so do a removed service's.
+    """Return the slots that move from `copy` to an imported copy of the volume.
+
+    One idle slot moves for each service that the imported copy has not `served` yet. The slots of a shared
+    volume move together or not at all, and so do the slots of a removed service.
     """
     idle = _idle_users(state, copy)
     if copy.name in shared_by(state.services):
@@ -246,7 +248,8 @@ def _forget(now: int, state: ClusterState, command: ForgetVolume) -> list[Change
     if volume is None:
         return []
     _check_not_held(now, volume, command.holder)
-    # Its earlier copies are now superseded by what superseded it, or else they are the last of that data.
+    # Copies that had moved to this node now point to the copy that superseded this one. If none did, they are
+    # the last copies of that data.
     left_by = volume.left_by if volume.moved_to else (*volume.users, *volume.left_by)
     earlier = [
         replace(item, moved_to=volume.moved_to or item.moved_to, left_by=tuple(sorted(left_by)))

@@ -43,7 +43,8 @@ def _changed_volumes(
 ) -> Iterator[tuple[Volume, NamedVolume]]:
     """Yield the existing volumes that differ from a new or changed mount, each with that mount's definition.
 
-    A mount without one takes the volume as it is, unless a stack file has just dropped the definition.
+    A mount without a driver or options accepts the volume as it is, unless a stack file has just dropped the
+    volume's definition.
     """
     templates = [spec_parts(service.spec)[0] for service in (old, new) if service]
     if not any('"DriverConfig"' in template for template in templates):
@@ -95,7 +96,7 @@ def _obstacle(state: ClusterState, new: Service, tasks: list[Task], wanted: Name
 
 
 def definition_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
-    """Name the volumes that are created again."""
+    """Warn about each volume that will be created again with its new options."""
     changed = _changed_volumes(state, old, new)
     for name in sorted({one.name for one, wanted in changed if definitions.is_recreated(one, wanted)}):
         yield f"new tasks mount volume {name} with its new options: the old data stays, and is not copied"
