@@ -1,7 +1,7 @@
 """Samples the proxy's counters, probes suspect tasks, and keeps the ejected ones out of its configuration.
 
-It needs no leader. The node's description says when there is something to report, so that the leader of a
-healthy cluster asks nothing.
+This needs no leader. The node's description says when there is something to report, so the leader of a
+healthy cluster does not have to poll the nodes.
 """
 
 import asyncio
@@ -36,9 +36,13 @@ from swarmpy.streams.task_group import TaskGroup
 logger = logging.getLogger(__name__)
 
 INTERVAL, IDLE_INTERVAL = 2.0, 5.0
-"""Seconds between samples, and the same after one that found no request and no task to probe."""
+"""Seconds between samples. IDLE_INTERVAL applies after a sample that found no request and no task
+to probe.
+"""
 MAX_DUTY = 0.02
-"""If sampling takes more than this share of the time, as with thousands of connections, it slows down too."""
+"""The share of the time that sampling may take. If it takes more, as with thousands of connections, the
+interval grows, up to IDLE_INTERVAL.
+"""
 PROBE_TIMEOUT = 4.0
 LOAD_TIMEOUT = 2.0
 """Seconds after which the leader gets its answer without the routes' loads."""
@@ -61,12 +65,16 @@ class HealthMonitor:
         self._readings: Mapping[str, PoolTraffic] | None = None
         self._probing: set[str] = set()
         self._ejected: set[tuple[str, str]] = set()
-        """These four are by pool, and the last also by task ID."""
+        """`_detectors`, `_readings`, `_probing` and `_ejected` are keyed by pool, and `_ejected` also by task
+        ID.
+        """
         self._avoided: dict[str, float] = {}
         self._rounds = asyncio.Semaphore(MAX_ROUNDS)
 
     def restrict(self, config: ProxyConfig) -> ProxyConfig:
-        """Return `config` without the ejected tasks. One whose siblings have gone is back at once."""
+        """Return `config` without the ejected tasks. An ejected task gets requests again at once if its
+        siblings have gone.
+        """
         if config.backends is not self._backends:
             self._follow(config.backends)
         if not self._ejected:
@@ -143,7 +151,9 @@ class HealthMonitor:
         self._follow(())
 
     def _add(self, readings: Mapping[str, PoolTraffic]) -> None:
-        """Take in the proxy's counters. The first reading is only a baseline: they outlive the daemon."""
+        """Record a reading of the proxy's counters. The first reading is only a baseline, because the
+        counters outlive the daemon.
+        """
         now = self._clock()
         earlier = readings if self._readings is None else self._readings
         self._readings = readings
@@ -190,12 +200,16 @@ class HealthMonitor:
         return ProbeReply({route: answer.status for route, answer in zip(asked, answers, strict=True)})
 
     def avoided_failures(self, task_id: str) -> TaskTraffic:
-        """Return the failures that the task's ejection has hidden from the judges of updates and canaries."""
+        """Return the requests that the task would have failed if it had not been ejected. The judges of
+        updates and canaries would otherwise not see these failures.
+        """
         count = int(self._avoided.get(task_id, 0))
         return TaskTraffic(Outcomes(count, unanswered=count, avoided=count))
 
     async def answer(self, query: Query, busy: frozenset[str], proxy: Proxy | None) -> Report:
-        """Return the findings, and take up the other nodes' suspects. `busy` is from `Proxy.busy_tasks`."""
+        """Return this node's findings, and also suspect the tasks that other nodes suspect. `busy` is from
+        `Proxy.busy_tasks`.
+        """
         for detector in self._detectors.values():
             detector.suspect(query.suspects)
         now = self._clock()
@@ -211,7 +225,9 @@ class HealthMonitor:
         return Report(routes, ejected, tuple(sorted(busy & ejected.keys())))
 
     async def _with_loads(self, proxy: Proxy, routes: Mapping[str, RouteReport]) -> dict[str, RouteReport]:
-        """Add the routes' loads. Only the access log tells who has left, and after how long."""
+        """Add each route's load to its report. This reads the access log, because nothing else shows which
+        clients gave up, and after how long.
+        """
         totals = await proxy.counters()
         entries = [entry async for entry in proxy.access_log(follow=False)]
         found = dict(routes)

@@ -152,8 +152,9 @@ class RouteProxy(AgentPart):
                 self._on_applied(self._seq, ())
             for waiter in waiters:
                 waiter.set()
-            # A pass with changes takes longer, and is followed by draining. Without a leader, a partition
-            # may cause those in any pass.
+            # Only a periodic check with a responsive leader counts for the throttle. A pass with changes
+            # takes longer, and is followed by draining. Without a leader, a partition may cause changes in
+            # any pass.
             if is_check and self._agent.session.is_responsive:
                 self._throttle.record_run(started, clock())
             if self.proxy is not None and self._history.is_due(clock()):
@@ -166,7 +167,9 @@ class RouteProxy(AgentPart):
                     is_check = False
 
     def _is_settled(self, proxy: Proxy, now: float) -> bool:
-        """Return whether a recent pass has applied the present configuration and left nothing to follow."""
+        """Return whether the proxy needs no pass now: a recent pass has applied the present configuration,
+        and left no draining task or held route to watch.
+        """
         table = self._table()
         if table is None or self._gaps or self._settled is None or now - self._settled[0] >= QUERY_INTERVAL:
             return False
@@ -213,7 +216,9 @@ class RouteProxy(AgentPart):
             self._error = str(error)
             self._interval = min(2 * self._interval, MAX_RETRY_INTERVAL)
             self._report(str(error))
-            if proxy.is_running():  # it may still use the tasks; without a process, none need wait for it
+            # A proxy that is running may still use the tasks, so nothing is acknowledged. If it is not
+            # running, no task needs to wait for it.
+            if proxy.is_running():
                 return
         if seq and session == self._session_number:
             self._on_applied(seq, tuple(sorted(busy)), transferring=tuple(sorted(transferring)))

@@ -21,9 +21,10 @@ _NOTES = {"pending": "no certificate yet", "failed": "no certificate", "expired"
 
 
 def print_urls(client: Client, services: Collection[str], *, wait: bool) -> None:
-    """Print the routes of the services with these names. Each says if it does not answer everywhere.
+    """Print the routes of the services with these names, with a note on each that lacks a task, a certificate
+    or some nodes.
 
-    `wait` waits for certificates that are under way, and until every node's proxy has them.
+    With `wait`, first wait for the certificates that are being issued, and until every node's proxy has them.
     """
 
     def read() -> list[dict[str, Any]]:
@@ -37,7 +38,8 @@ def print_urls(client: Client, services: Collection[str], *, wait: bool) -> None
         while hosts and time.monotonic() < deadline:
             time.sleep(POLL_INTERVAL)
             routes = read()
-            hosts &= _awaited_hosts(routes)  # among many hosts that fail, one is always about to be retried
+            # The set only shrinks, because among many hosts that fail, one is always about to be retried.
+            hosts &= _awaited_hosts(routes)
         if hosts:
             warn(f"No certificate after {CERTIFICATE_TIMEOUT:g} s: the cluster keeps trying")
     warn_of_certificates(routes)

@@ -3,8 +3,8 @@
 An order is counted in the cluster state before it is placed, and its URL and key are committed before its
 challenge is answered. A new leader therefore continues it, and the CA issues one certificate.
 
-A challenge is answered once. Let's Encrypt shows it as pending until the validation has ended, so whoever
-continues an order first waits for longer than a validation takes.
+A challenge is answered only once. Let's Encrypt shows it as pending until the validation has ended, so a job
+that continues an order first waits for longer than a validation takes.
 """
 
 import asyncio
@@ -43,7 +43,7 @@ ERROR_PAUSE = 10.0
 POLL_DELAYS = (*[0.5] * 4, *[2.0] * 10, *[10.0] * 16)
 """Seconds between reads of an order. After the last, the order is left to the next attempt."""
 VALIDATION_DELAYS = (*[2.0] * 5, *[5.0] * 10)
-"""The same, while an earlier answer may still be being validated."""
+"""Seconds between reads of a continued order, while an earlier answer may still be being validated."""
 MAX_NAMED_ADDRESSES = 4
 
 
@@ -290,7 +290,10 @@ class _OpenOrder:
 
 
 def _dead_addresses(addresses: Sequence[str]) -> str:
-    """Return the start of an error message. Let's Encrypt tries only one address of each IP version."""
+    """Return the start of an error message that names the addresses that did not answer, or "".
+
+    One such address can fail a validation, because Let's Encrypt tries only one address of each IP version.
+    """
     if not addresses:
         return ""
     named = ", ".join(addresses[:MAX_NAMED_ADDRESSES])

@@ -17,9 +17,11 @@ from swarmpy.plan.releases.history import stack_of
 from swarmpy.state.cluster_state import ClusterState
 
 DELAYS = {"error": 45 * SECOND, "unavailable": 2 * MINUTE, "requests": 2 * MINUTE, "busy": 5 * MINUTE}
-"""How long an ejection must last to be notified. A bad moment or a slow URL causes shorter ones."""
+"""By cause, how long an ejection must last before it is notified. A brief disturbance or a slow URL causes
+shorter ejections.
+"""
 MAX_NAMED = 4
-"""The services whose logs the advice names."""
+"""The most services whose logs the advice names."""
 
 
 def health_problems(facts: Facts) -> Iterator[Problem]:
@@ -36,7 +38,7 @@ def health_problems(facts: Facts) -> Iterator[Problem]:
 
 
 def health_notes(now: int, state: ClusterState, service: Service) -> Iterator[str]:
-    """Yield the same for `explain`."""
+    """Yield the service's failing routes and ejected tasks as notes for `explain`."""
     if service.id in state.route_health:
         for problem in _problems(now, state, service):
             yield f"{problem.kind} {problem.name}: {problem.label.lower()}: {problem.detail}"

@@ -1,4 +1,6 @@
-"""What `explain` says about routes: who answers, with which certificate, and what keeps them from it."""
+"""What `explain` says about routes: which tasks answer, with which certificate, and what keeps a route from
+serving.
+"""
 
 from collections.abc import Iterator
 from datetime import UTC, datetime

@@ -1,4 +1,4 @@
-"""Finds the routes that serve everyone what their service's labels have another proxy protect."""
+"""Finds the routes that serve everyone, although their service's labels ask another proxy for protection."""
 
 from collections.abc import Iterator, Sequence
 
@@ -50,7 +50,9 @@ def _of_stack(state: ClusterState, services: list[Service]) -> Iterator[Problem]
 def _lacking(
     state: ClusterState, service: Service, sites: Sequence[Site], siblings: Sequence[Route]
 ) -> Iterator[tuple[str, tuple[str, str]]]:
-    """Yield the name of each protection that a route lacks, with the address and the options that cure it."""
+    """Yield the name of each protection that one of the service's routes lacks. With each name come the
+    address and the options for the `--route-add` that would protect it.
+    """
     skipped = choices.values(state, SKIP_PROTECTION, service.name)
     settings = state.stack_settings.get(stack_of(service))
     for route in service.view.routes:

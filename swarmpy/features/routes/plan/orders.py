@@ -23,22 +23,28 @@ MINUTE, HOUR, DAY = 60 * SECOND, 3600 * SECOND, 24 * 3600 * SECOND
 NAME_ORDERS, NAME_WINDOW = 4, HOUR
 ACCOUNT_ORDERS, ACCOUNT_WINDOW = 250, 3 * HOUR
 RESERVED_ORDERS = 125
-"""The part of ACCOUNT_ORDERS that names whose last order failed must leave to the others."""
+"""The part of ACCOUNT_ORDERS that is reserved for names whose last order did not fail."""
 MIN_RENEWAL_GAP = 7 * DAY // 4
-"""Holds even if the leader's clock or the CA's renewal information says that a new certificate is due."""
+"""The least time from receiving a certificate to renewing it, unless a third of its lifetime is shorter. This
+holds even if the leader's clock or the CA's renewal information says that a new certificate is due.
+"""
 SUGGESTION_INTERVAL = 12 * HOUR
 MAX_CHECK_DELAY, MAX_RETRY_AFTER = 5 * MINUTE, 8 * DAY
 ORDER_DELAYS = ((1, MINUTE), (2, 4 * MINUTE), (3, 16 * MINUTE), (27, HOUR), (147, 6 * HOUR))
-"""The delay after up to so many failed orders; after more, it is a day. Validation can fail by chance, as
-when one of a name's addresses is down. But Let's Encrypt pauses a name that fails more than daily for long.
+"""Pairs of a number of failed orders, and the delay that applies up to that number. After more failures, the
+delay is a day.
+
+The first retries come soon, because validation can fail by chance, as when one of a name's addresses is down.
+The later ones are rare, because Let's Encrypt pauses a name that fails more often than daily for a long time.
 """
 UNCHECKED_DELAY = 10 * SECOND
 """How long proxies get to start before a first order without the self-check."""
 MAX_ERROR_LENGTH = 600
 
 Action = Literal["record", "forget", "import", "sign", "order", "continue", "ask", "check"]
-"""Store or delete the object; read its secret; sign with the internal CA; place an ACME order or continue
-the open one; ask the CA when to renew, and check the DNS provider; repeat that check after a failure.
+"""What a step does. `record` stores the object, and `forget` deletes it. `import` reads its secret, and
+`sign` signs it with the internal CA. `order` places an ACME order, and `continue` continues the open one.
+`ask` asks the CA when to renew, and checks the DNS provider. `check` repeats that check after a failure.
 """
 
 
@@ -52,7 +58,9 @@ class Step:
 
     @property
     def queue(self) -> str:
-        """The steps with which it takes turns. Names that keep failing, often slowly, delay no others."""
+        """The queue in which the step waits for its turn. Names that keep failing, often slowly, have a queue
+        of their own, so that they delay no other names.
+        """
         if self.action not in ("order", "continue", "ask"):
             return "local"
         return "failing" if self.certificate.failure else "remote"
@@ -96,7 +104,9 @@ def next_step(now: int, state: ClusterState, item: Certificate) -> Step | None:
 
 
 def renewal_time(now: int, item: Certificate) -> int:
-    """Return when the CA suggests, or else when a third of the lifetime is left (half, below 10 days)."""
+    """Return when to renew: at the time that the CA suggests, or else when a third of the lifetime is left.
+    For a lifetime below 10 days, it is when half is left.
+    """
     if not item.chain:
         return 0
     lifetime = item.not_after - item.not_before

@@ -13,7 +13,7 @@ lazy from swarmpy.features.routes.plan.certificate_status import certificate_sta
 lazy from swarmpy.features.routes.plan.certificates import by_host
 
 ORDER_DELAY = 10 * MINUTE
-"""How long orders may fail before that is notified. A DNS record may still be on its way."""
+"""How long orders may fail before that is notified. A new DNS record may still be propagating."""
 _ROUTE_FIX = "see 'swarmpy route ls'; renew a certificate of your own with 'swarmpy secret update'"
 _DASHBOARD_FIX = "point the name at the managers, or add tls=internal to the dashboard's address"
 

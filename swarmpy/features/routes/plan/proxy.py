@@ -18,7 +18,9 @@ from swarmpy.model.routes import (
 )
 
 type BackendCache = dict[tuple[ServiceEntry, tuple[Endpoint, ...], frozenset[str]], tuple[Backend, ...]]
-"""The last table's backends, by what they depend on. Most outlast it, and identical ones compare quickly."""
+"""The last table's backends, by the inputs that they depend on. Most backends are the same in the next table,
+and reusing the objects makes them quick to compare.
+"""
 
 
 def proxy_config(
@@ -56,7 +58,9 @@ def proxy_config(
 def _authenticators(
     backends: Iterable[Backend], table: NetworkTable, endpoints: Mapping[str, list[Endpoint]]
 ) -> Iterator[Backend]:
-    """Yield a backend for each way in which routes ask a service."""
+    """Yield a backend for each combination of service, scheme, port and hold timeout that a route's
+    `forward-auth` uses.
+    """
     asking = {one.authenticator: one.route for one in backends if one.authenticator}
     ids = {service.name: service.id for service in table.services} if asking else {}
     for name, asker in asking.items():

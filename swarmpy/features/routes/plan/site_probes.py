@@ -1,7 +1,8 @@
-"""The readiness probe of a site whose requests fail, which decides where they are too few to judge by.
+"""Sends readiness probes to a site whose requests fail. The probe decides whether the site is failing when
+there are too few requests to judge by.
 
-A scanner or one broken page fails requests too, but not the probe. The results are not stored, so a new
-leader begins the minute again.
+A scanner or one broken page also causes failed requests, but does not fail the probe. The results are not
+stored, so a new leader counts FAILING_FOR from the start again.
 """
 
 from collections.abc import Mapping
@@ -20,7 +21,7 @@ FAILING_FOR = 60 * SECOND
 PAUSE = 30 * SECOND
 """How long a probe that has passed is not repeated."""
 MAX_GAP = 60 * SECOND
-"""A result that is older says nothing about the present."""
+"""The age at which a probe's result is discarded, because it says nothing about the present."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,9 +24,11 @@ class AcmeError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class OrderStatus:
-    """What an order waits for: the client to `answer` or `finalize`, or the CA; or how it has ended.
+    """The state of an order. It waits for the client (`answer`, `finalize`) or for the CA (`wait`), or it has
+    ended (`valid`, `invalid`).
 
-    Let's Encrypt does not show that it is validating, so the state stays `answer` for a while after one.
+    Let's Encrypt does not show that it is validating, so the state stays `answer` for a while after the
+    challenge was answered.
     """
 
     state: Literal["answer", "wait", "finalize", "valid", "invalid"]

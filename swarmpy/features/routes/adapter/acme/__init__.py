@@ -58,7 +58,9 @@ class AcmeClient:
         await _in_thread(lambda: dns_records.check_installed(provider))
 
     async def set_record(self, provider: DnsProvider, host: str, value: str, *, present: bool) -> None:
-        """Create or remove a TXT record. One at a time, because many providers rewrite the whole set."""
+        """Create or remove a TXT record. Calls run one at a time, because many providers rewrite all of the
+        records with each change.
+        """
         async with self._dns_lock:
             await _in_thread(lambda: dns_records.set_record(provider, host, value, present=present))
 

@@ -105,7 +105,7 @@ def open_session(account: AcmeAccount, urls: dict[AcmeAccount, str]) -> Iterator
 
 
 class Session:
-    """One connection to the CA. See `ports.acme.Acme` for the methods."""
+    """One connection to the CA. See `routes.port.acme.Acme` for the methods."""
 
     def __init__(self, network: _Network, account: AcmeAccount, urls: dict[AcmeAccount, str]) -> None:
         self._network = network
@@ -280,7 +280,9 @@ def _seconds(retry_after: str) -> float:
 
 
 def _cause(error: BaseException) -> str:
-    """Return the innermost error's text. Those of requests and urllib3 repeat it among object addresses."""
+    """Return the innermost error's text. The outer errors of requests and urllib3 repeat that text, but
+    clutter it with the addresses of Python objects.
+    """
     while (inner := error.__cause__ or error.__context__) is not None:
         error = inner
     return getattr(error, "verify_message", "") or getattr(error, "strerror", "") or str(error)

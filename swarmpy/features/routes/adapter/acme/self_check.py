@@ -1,4 +1,6 @@
-"""Rehearses HTTP-01 validation, so that a name that cannot pass it costs none of the CA's limits."""
+"""Rehearses HTTP-01 validation before an order, so that a host name that would fail it does not use up the
+CA's rate limits.
+"""
 
 import asyncio
 import os

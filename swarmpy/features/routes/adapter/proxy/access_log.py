@@ -7,7 +7,9 @@ from swarmpy.model.streams.access_log import CLIENT_LEFT, HELD_TOO_LONG, NO_ROUT
 
 RING = "access"
 MAX_LINE = 2304
-"""HAProxy writes up to three bytes for each captured one, and 1 KiB remains for the rest of the line."""
+"""The longest log line, in bytes. HAProxy writes up to three bytes for each byte of a captured header, which
+leaves 1 KiB for the rest of the line.
+"""
 SENDER_RULES = (
     " capture request header Referer len 160",
     " capture request header User-Agent len 200",
@@ -79,7 +81,9 @@ def directives(path: str = "%HPO") -> list[str]:
 
 
 def parse(line: str) -> AccessEntry | None:
-    """Parse a line. Returns None if it is no entry, or if the request went on to where it is logged again."""
+    """Parse a line. Return None if it is not a log entry, or if the request was passed to RESUME, whose
+    frontend logs it again.
+    """
     if (match := _LINE.fullmatch(line)) is None:
         return None
     *fields, referrer, agent, request_id, path = match.groups("")

@@ -1,14 +1,16 @@
 """Rendering of a route's backends, which apply its options and send its requests to tasks. Pure.
 
-A backend without a task holds its requests (requests.lua). Its backup server RESUME takes those that cannot
-wait where they are: after a task has refused them, and in a worker that a reload has replaced. It leads to
-the same backend of the current worker, where they skip the options and wait again.
+A backend without a task holds its requests (requests.lua). Some requests cannot wait where they are: those
+that a task has refused, and those in a worker that a reload has replaced. They go to the backup server
+RESUME, which leads to the same backend in the current worker. There they skip the route's options and wait
+again.
 
-A backend with tasks holds its requests until its time in HOLDS_FILE, for a service behind the route.
+A backend that has tasks also holds its requests while a service that it depends on is being replaced.
+HOLDS_FILE has the time at which that hold ends.
 
 With `max-requests`, requests wait in HAProxy's queue. Three kinds wait in requests.lua for a free slot
-instead: held ones, which may wait longer; uploads, whose clients could leave the queue unnoticed; and those
-that share the slots with a worker from before a reload.
+instead: requests that were held, because they may wait longer; uploads, because their clients could leave the
+queue unnoticed; and requests that share the slots with a worker from before a reload.
 """
 
 import re
@@ -31,12 +33,13 @@ STICKY_FILE = "sticky.map"
 LENT_FILE = "lent.map"
 """By backend, the slots that workers from before a reload still use; see lent_slots.py."""
 TURNS_TABLE, TURNS_KEY = "turns", "var(txn.route),concat(,txn.upload)"
-"""Numbers a route's requests for its canary, and counts its uploads in progress. These share a table because
-a request can be tracked in only three.
+"""The table that numbers a route's requests, to choose its canary's share, and that counts the route's
+uploads in progress. One table does both, because HAProxy can track a request in only three tables.
 """
 ENDLESS, UNBOUNDED = 2, 1
-"""Marks of responses: a WebSocket or event stream, and any other without a length. They are set as a
-session's nice value, the one thing that a rule can set and `show sess` prints.
+"""Marks for responses that may never end. ENDLESS is a WebSocket or an event stream, and UNBOUNDED is any
+other response without a length. A mark is stored as the session's nice value, because that is the only value
+that a rule can set and `show sess` prints.
 """
 MIN_TUNNEL_TIMEOUT = 3600
 """Seconds for which a WebSocket may be idle, unless the route allows more."""
@@ -52,9 +55,11 @@ TRY_AGAIN = f"hdr Retry-After {RETRY_AFTER} {NO_STORE}"
 RESUME_SLOTS = 1_000_000_000
 _SECURE = "{ var(txn.scheme) -m str https }"
 _VACANT = f"{{ be_conn_free ge {RESUME_SLOTS // 2} }}"
-"""The backend has no task. Only then do the slots of RESUME count, which are far more than all tasks have."""
+"""The condition that the backend has no task. Only then does HAProxy count the slots of the backup server
+RESUME as free, and RESUME has far more slots than all tasks together.
+"""
 _FULL = ("{ be_conn_free eq 0 }", "{ queue gt 0 }")
-"""With `max-requests`, either means that a request may have to wait."""
+"""With `max-requests`, a request may have to wait if either of these conditions holds."""
 _PROTOCOLS = {"http": "", "h2c": " proto h2", "https": " ssl verify none sni var(txn.host)"}
 _COMPRESSED_TYPES = (
     "text/html text/plain text/css text/csv text/javascript text/xml image/svg+xml application/javascript"
@@ -62,10 +67,10 @@ _COMPRESSED_TYPES = (
 )
 
 _CONNECTION_POOL = "pool-max-conn -1 pool-purge-delay 100ms"
-"""Idle connections are closed before applications do so, after 2 s or more. Otherwise a request could meet
-one that is just being closed, which is the same to the proxy as a crash. Each delay closes at most half of
-them, so a burst's 200 connections take ten delays. Version 2.6 has no pool for a server from `add server`
-unless both are given.
+"""Makes the proxy close an idle connection before the application does, which takes 2 s or more. Otherwise a
+request could be sent on a connection that is just being closed, and the proxy cannot tell that from a crash.
+Each purge delay closes at most half of the idle connections, so the 200 connections of a burst take ten
+delays. In HAProxy 2.6, a server from `add server` has no pool unless both settings are given.
 """
 _PASSIVE_CHECK = (
     "check inter 1m fastinter 100ms downinter 200ms rise 1 fall 1"
@@ -124,7 +129,8 @@ def render(backend: Backend, settings: Settings, directory: str, uploads: int) -
         yield from forward_auth.connection_reuse(backend)
         yield from _error_pages(backend, directory)
         if route.hold_timeout:
-            # With a limit all take turns: they arrive together, and would see the same free slot.
+            # With `max-requests`, every resumed request waits for its turn. Such requests arrive together,
+            # and would otherwise all see the same free slot.
             again = resumed if route.max_requests else f"{resumed} {_VACANT} or {resumed} {held}"
             yield from with_lua(_hold(route, f" if {again}"))
         yield f" http-request allow if {resumed}"
@@ -147,7 +153,10 @@ def render(backend: Backend, settings: Settings, directory: str, uploads: int) -
 
 
 def _reasons_to_wait(route: Route, held: str, directory: str) -> list[str]:
-    """Return the conditions under which requests.lua gets a request. `held` is that of a gap behind it."""
+    """Return the conditions under which a request is passed to requests.lua, where it may wait.
+
+    `held` is the condition that the route is held while a service that it depends on is being replaced.
+    """
     waits = [_VACANT, held] if route.hold_timeout else []
     if route.max_requests:
         waits += (*_FULL, f"{{ be_name,map_str({directory}/{LENT_FILE}) -m found }}")
@@ -285,9 +294,11 @@ def _canary_headers(backend: Backend, version: int) -> Iterator[str]:
 
 
 def _limit_uploads(name: str, uploads: int, not_held: str) -> Iterator[str]:
-    """Refuse an upload if its route has half of `uploads`, or if all routes have them and this one has many.
+    """Yield the rules that limit the uploads in progress. `uploads` is the limit for all routes together.
 
-    A gRPC call looks like an upload, but is mostly an idle stream.
+    An upload is refused if its route has more than half of that limit. It is also refused if all routes
+    together are over the limit and its route has many uploads. gRPC calls are not counted: they look like
+    uploads, but are mostly idle streams.
     """
     is_upload = "{ var(txn.upload) -m found } !{ req.hdr(content-type) -m beg application/grpc }"
     yield f" http-request track-sc1 str({name}/upload) table {TURNS_TABLE} if {is_upload}"
@@ -296,7 +307,8 @@ def _limit_uploads(name: str, uploads: int, not_held: str) -> Iterator[str]:
 
 
 def _queue(route: Route) -> Iterator[str]:
-    yield f" fullconn {route.max_requests:d}"  # without effect, but a change must reload the servers
+    # `fullconn` has no effect here. It is written so that a change of the limit causes a reload.
+    yield f" fullconn {route.max_requests:d}"
     yield f" timeout queue {QUEUE_TIMEOUT}s"
 
 
@@ -324,7 +336,8 @@ def _hold(route: Route, condition: str = "") -> Iterator[str]:
 
 
 def _resume_server(route: Route, directory: str) -> Iterator[str]:
-    yield " retries 10"  # each takes one task out, and several may have been lost at once
+    # Each retry takes one task out of use, and several tasks may have been lost at once.
+    yield " retries 10"
     yield (
         f" server {RESUME} unix@{directory}/run/{RESUME}.sock backup maxconn {RESUME_SLOTS} pool-max-conn 0"
         f" send-proxy-v2 proxy-v2-options unique-id{' proto h2' if route.protocol == 'h2c' else ''}"
@@ -332,9 +345,10 @@ def _resume_server(route: Route, directory: str) -> Iterator[str]:
 
 
 def _await_small_body(route: Route) -> str:
-    """Return the rule that sends a small body together with its headers. A task that answers and closes
-    without reading the body, as gunicorn does with an error, resets the connection, and HAProxy drops the
-    answer if it is still forwarding the body then.
+    """Return the rule that waits for a small body, so that it is sent together with its headers.
+
+    A task may answer and close the connection without reading the body, as gunicorn does with an error. That
+    resets the connection, and HAProxy drops the answer if it is still forwarding the body at that moment.
     """
     small = f"{{ req.hdr_val(content-length) -m int 1:{MAX_AWAITED_BODY} }}"
     expects = "{ req.hdr(expect) -m found }"
@@ -347,7 +361,8 @@ def _unanswered(route: Route) -> Iterator[str]:
     """
     yield " tcp-response inspect-delay 24d"
     yield " tcp-response content accept if !{ var(txn.last) -m found } { int(1),set-var(txn.last) -m found }"
-    # On a new connection these versions answer by themselves, also after a reset that the rules below miss.
+    # On a new connection, HAProxy 3.2 and later answer by themselves, even after a reset that the rules below
+    # would miss.
     yield ".if version_atleast(3.2)"
     yield " tcp-response content accept if !{ bc_reused } { txn.conn_retries eq 0 }"
     yield ".endif"

@@ -29,8 +29,9 @@ _BLOCK = re.compile(r"-----BEGIN [A-Z ]+-----\n(?:[A-Za-z0-9+/=]+\n)+-----END [A
 MAX_PAYLOAD = 15_000
 """A certificate must fit into HAProxy's buffer to be loaded at run time."""
 MAX_CHANGES = 100
-"""More certificates are loaded faster by a reload. Only a worker that has none gets one for them, because
-several reloads in a row would end the streams of the oldest worker.
+"""Above this number, a reload loads certificates faster than the runtime API does. Only a worker that has no
+certificates yet is reloaded for that reason, because several reloads in a row would end the streams of the
+oldest worker.
 """
 
 

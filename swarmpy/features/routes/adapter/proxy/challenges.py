@@ -4,8 +4,8 @@ The proxy answers the cluster's own tokens. Any other token goes to the service 
 which may get a certificate of its own, as a mail server does. On a host without such a route, the proxy
 answers every token.
 
-A node whose daemon is down does not learn the cluster's tokens. So on a host with `tls=auto`, the proxy also
-answers a token that the service turns out not to have.
+A node whose daemon is down does not learn the cluster's tokens. So on a host with `tls=auto`, if the service
+turns out not to have a token, the proxy answers that token as if it were the cluster's.
 """
 
 from collections.abc import Iterator
@@ -67,9 +67,10 @@ def frontend_rules(directory: str, thumbprint: str) -> Iterator[str]:
 
 
 def backend_rules(route: Route) -> Iterator[str]:
-    """Yield the rules that pass a FOREIGN request to a task, with nothing that could name a user or a page.
+    """Yield the rules that pass a FOREIGN request to a task, without its query and without any header that
+    could identify a user or select a page.
 
-    An application may answer any path with its front page, so a protected route returns only a body that
+    An application may answer any path with its front page. So a protected route returns only a body that
     looks like a key authorization, and none of the application's headers.
     """
     yield f" http-request set-pathq %[path] if {FOREIGN}"

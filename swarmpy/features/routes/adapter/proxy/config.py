@@ -63,13 +63,16 @@ MAX_HELD, MAX_HELD_PER_ROUTE = 2000, 1000
 MAX_UPLOADS = 40_000
 """However large the node is, so that sockets remain for other requests."""
 MAX_REPEATABLE_RATE = 1000
-"""Requests per second above which no GET is kept for a second attempt. HAProxy copies the whole buffer for
-that, which at its size for large headers would halve the rate that a node can serve.
+"""Requests per second above which the proxy keeps no copy of a GET for a second attempt. HAProxy copies the
+whole buffer for that. The buffer is sized for large headers, so the copies would halve the rate that a node
+can serve.
 """
 MAX_HOPS = 16
 """How often a request may pass through RESUME. Each time takes a connection and its buffers."""
 HEADER_ROOM = 8192
-"""Bytes of a buffer beyond the limit on headers. HAProxy needs 2 KiB, and larger headers that fit get 431."""
+"""Bytes that a buffer has beyond the limit on headers. HAProxy itself needs 2 KiB. Headers that are over the
+limit but still fit into the buffer are answered with 431.
+"""
 _OWN_HEADERS = 564
 """Bytes of the X-Forwarded headers and the request's ID, at most."""
 MAX_HEADERS = 256
@@ -83,10 +86,12 @@ _RESUME_STATE = (
     " unique-id-format %[var(txn.entry,/),concat(/,txn.route),word(1,/)]"  # the route, or else the backend
     "/%[var(txn.start)]/{hops}/%[var(txn.resumed_last,1)]/%[var(sess.peer)]"
 )
-"""What RESUME and HANDOVER send in the PROXY protocol header. HAProxy allows 128 bytes.
+"""The state of a request, which RESUME and HANDOVER send in the PROXY protocol header. HAProxy allows 128
+bytes for it.
 
-It is made before the first attempt. A request that falls to RESUME later may have reached a task meanwhile,
-so only one that requests.lua directs there can keep its second attempt.
+HAProxy builds this value before the request's first attempt. A request that falls back to RESUME later may
+have reached a task meanwhile. So a request keeps its second attempt only if requests.lua directs it to
+RESUME.
 """
 _INHERIT_PEER = " tcp-request session set-var(sess.peer) fc_pp_unique_id,field(5,/)"
 _OWN_PEER = " tcp-request session set-var-fmt(sess.peer) %[fc_src,bytes(0,4),hex]:%[fc_src_port]"
@@ -94,8 +99,10 @@ _OWN_PEER = " tcp-request session set-var-fmt(sess.peer) %[fc_src,bytes(0,4),hex
 _NO_RETRY = " http-request disable-l7-retry if { var(txn.last) -m found }"
 
 HANDOVER = "handover"
-"""After a reload, the old worker gets one more request on each idle connection. Its routes and servers can no
-longer be changed, so it skips all rules, and this backend passes those requests to the new worker.
+"""The backend that passes requests from an old worker to the new one.
+
+After a reload, the old worker gets one more request on each idle connection. Its routes and servers can no
+longer be changed, so it skips all rules and sends those requests here.
 """
 _PLAIN_PATH = r"^(/[^./%;\\][^/%;\\]*)*/?$"
 """A path that has only one spelling, and that the proxy does not answer itself."""
@@ -129,7 +136,7 @@ class _Inputs(NamedTuple):
 class Renderer:
     """Renders the files for `directory`. A change of servers renders only their backends again.
 
-    A new instance must always give the same result.
+    That cache must never change the result: a new instance must render the same files.
     """
 
     def __init__(self, directory: str) -> None:
@@ -207,7 +214,9 @@ def _without_servers(backend: Backend) -> Backend:
 
 
 def _render_frame(inputs: _Inputs, directory: str, sections: Iterable[str]) -> Rendered:
-    """Render what takes a reload. The backends' `sections` count only for the generation."""
+    """Render the parts whose change needs a reload. The backends' `sections` are not included in the files,
+    and are used only to compute the generation.
+    """
     config, default_certificate, thumbprint, ipv6, uploads = inputs
     routes = [backend.route for backend in config.backends]
     canaries = [backend for backend in config.backends if backend.canary]
@@ -256,7 +265,7 @@ def _pages(backends: Iterable[Backend]) -> dict[str, bytes]:
 
 
 def _static_files(config: ProxyConfig, directory: str, default_certificate: str) -> dict[str, str]:
-    """Render the files that take a reload, apart from the main one."""
+    """Render the files whose change needs a reload, apart from the main file."""
     pages = {pool: one.error_page for one in config.backends if one.error_page for pool in one.pools}
     return {
         "latency.map": "".join(f"0:{bound} {bucket}\n" for bucket, bound in enumerate(LATENCY_BOUNDS_MS)),
@@ -424,7 +433,8 @@ def _read_request(settings: Settings) -> Iterator[str]:
     too_large = page(431, "Request headers too large", "Deleting the cookies of this site may help.")
     may_be_large = f"{{ req.len gt {limit - _SEPARATORS:d} }}"  # which needs no copy of the headers
     yield f"{too_large} if {may_be_large} {{ req.hdrs,length gt {limit:d} }}"
-    # A task may have acted on any other method, and HAProxy keeps no copy of a body that is still arriving.
+    # Only a GET without a body is repeated. A task may have acted on any other method, and HAProxy keeps no
+    # copy of a body that is still arriving.
     yield (
         f" http-request set-var(txn.last) int(1) if {{ fe_req_rate gt {MAX_REPEATABLE_RATE} }}"
         " or !METH_GET or { req.body_size gt 0 }"
@@ -445,7 +455,9 @@ def _lookup(directory: str) -> str:
 
 
 def _dispatch_plain(directory: str, config: ProxyConfig) -> Iterator[str]:
-    """End the rules for an ordinary request. The later ones would choose the same backend, more slowly."""
+    """Yield a fast path that chooses the backend of an ordinary request and skips the remaining rules. Those
+    rules would choose the same backend, more slowly.
+    """
     yield " http-request set-var(txn.path) path"
     yield (
         f" http-request set-var(txn.route) var(txn.host),{_lookup(directory)}"
@@ -474,9 +486,11 @@ def _health(config: ProxyConfig) -> Iterator[str]:
 
 
 def _dispatch(directory: str, thumbprint: str, config: ProxyConfig) -> Iterator[str]:
-    """Choose the backend. The path is matched as a task may read it, so that no other spelling of it avoids
-    a route's restrictions: decoded, without parameters or repeated slashes, and never with dot segments.
-    A backslash is a slash to a parser that follows the URL standard, unless it is encoded.
+    """Yield the rules that choose the backend.
+
+    The path is matched as a task may read it, so that no other spelling of it avoids a route's restrictions.
+    It is decoded, its parameters and repeated slashes are removed, and a path with dot segments is refused. A
+    backslash that is not encoded counts as a slash, as it does for a parser that follows the URL standard.
     """
     lookup = _lookup(directory)
     unmatched = "unless { var(txn.route) -m found }"
@@ -542,7 +556,10 @@ def _response_rules(directory: str) -> Iterator[str]:
 
 
 def _resume_frontend(directory: str, config: ProxyConfig) -> Iterator[str]:
-    """Take a request to its route's backend again. One for a canary stays there only if it has no choice."""
+    """Yield the frontend that takes a resumed request to its route's backend again.
+
+    A request that was meant for a canary goes to the stable tasks, unless the canary gets all requests.
+    """
     state = "fc_pp_unique_id,field({},/)".format
     yield f"frontend {RESUME}"
     yield f" bind unix@{directory}/run/{RESUME}.sock accept-proxy"

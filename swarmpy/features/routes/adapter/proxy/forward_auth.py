@@ -18,7 +18,9 @@ from swarmpy.model.routes import AUTH_TIMEOUT, Backend
 FRONTEND, SCRIPT_FILE = "forward-auth", "forward_auth.lua"
 SCRIPT = resources.files(__package__).joinpath(SCRIPT_FILE).read_text()
 BACKEND_HEADER = "x-forwarded-backend"
-"""Names the backend in a request to FRONTEND. No client can send it, like any X-Forwarded header."""
+"""Names the backend in a request to FRONTEND. No client can set it, because the proxy removes every
+X-Forwarded header that a client sends.
+"""
 HEADER_ROOM = 16_384
 """Bytes of each buffer that stay free for the service's headers, even while an upload fills the rest."""
 
@@ -47,8 +49,11 @@ def frontend(directory: str) -> Iterator[str]:
 
 
 def connection_reuse(backend: Backend) -> list[str]:
-    """Return the setting for the service's backend. Each request is its client's first, which HAProxy would
-    give a new connection. These are safe to repeat if the connection was just being closed.
+    """Return the setting that makes the authenticating service's backend always reuse connections.
+
+    Each of the script's requests is the first on its own connection, so by default HAProxy would open a new
+    connection to the service for it. These requests are safe to repeat if the reused connection was just
+    being closed.
     """
     return [" http-reuse always"] if backend.is_authenticator else []
 
@@ -78,7 +83,7 @@ def identity_rules(backend: Backend) -> Iterator[str]:
     if removed := sorted({*map(spelling, passed), *backend.identity_headers}):
         names = "|".join(word(name).replace("-", "[^a-z0-9]") for name in removed)
         yield f" http-request del-header '^({names})$' -m reg"
-        # A further proxy in the task would drop the headers that this one names.
+        # Another proxy inside the task would drop the headers that the Connection header names.
         yield f" http-request del-header connection if {{ req.hdr(connection) -i -m reg '^({names})$' }}"
     for number, name in enumerate(passed, 1):
         value = f"var(txn.identity{number})"

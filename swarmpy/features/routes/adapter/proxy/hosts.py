@@ -2,8 +2,9 @@
 backend needs no reload.
 
 An entry is ROUTE/BACKEND/REDIRECT: the route's name, its backend's name, and the host that it redirects to.
-On a host that has a route with `match=any-case`, /~HOST/LENGTH follows. Such a route is also listed in lower
-case under ~HOST, and takes a request from one whose path has a smaller LENGTH.
+On a host that has a route with `match=any-case`, each entry ends with /~HOST/LENGTH, where LENGTH is the
+length of the route's path. A route with that option is also listed in lower case under ~HOST. If a request
+matches there too, the route with the larger LENGTH gets it.
 """
 
 import re
@@ -22,7 +23,9 @@ NAMES_FILE = "names.map"
 have another name by then.
 """
 END = "/./"
-"""Follows a request's path in a lookup. No path contains it, so a key that does matches only one path."""
+"""The suffix that a lookup appends to a request's path. No request's path contains it, so a key that ends
+with it matches exactly one path.
+"""
 NO_ROUTE = "no-route"
 COMMANDS_PER_LINE = 16
 """A line must fit into HAProxy's buffer, and a command can have 1 KiB."""
@@ -74,7 +77,9 @@ def _caseless_hosts(config: ProxyConfig) -> set[str]:
 
 
 def any_case_rules(directory: str, config: ProxyConfig) -> Iterator[str]:
-    """Yield the rules that follow the lookup of a request's path as it is spelled."""
+    """Yield the rules that look a request's path up again in lower case, for routes with `match=any-case`.
+    They must follow the lookup of the path as it is spelled.
+    """
     if not _caseless_hosts(config):
         return
     lookup = f"field(4,/),concat(,txn.path,{END}),lower,map_beg({directory}/{ROUTES_FILE})"

@@ -1,7 +1,8 @@
-"""Keeps `max-requests` through a reload, after which the old worker and the new one would each count alone.
+"""Keeps `max-requests` in force across a reload. Otherwise the old and the new worker would each count only
+their own requests.
 
-The current worker is told which slots the old ones still use, and requests.lua leaves those free. Each entry
-of LENT_FILE expires, so a route does not depend on the daemon.
+The daemon tells the current worker which slots the old workers still use, and requests.lua leaves those slots
+free. Each entry of LENT_FILE expires, so that a route keeps serving if the daemon stops.
 """
 
 import re
@@ -16,7 +17,7 @@ MIN_INTERVAL, MAX_INTERVAL = 0.05, 5.0
 BACKOFF = 0.05
 """The pause between readings, as a part of the time since the reload. Streams may stay for hours."""
 LEASE = 20
-"""Seconds for which a count holds, and for which a new worker waits for its first one."""
+"""Seconds for which a reported count stays valid. A new worker waits as long for its first count."""
 COMMANDS = ("show info", "show sess", "show info")
 """What an old worker is asked; see `is_complete`."""
 _NO_SERVER = "<none>"
@@ -26,23 +27,27 @@ _QUEUED = "2"
 
 
 def unknown(config: ProxyConfig) -> dict[str, str]:
-    """Return the entries that a worker starts with. They take all slots, until they are replaced."""
+    """Return the entries that a new worker starts with. They mark every slot as used, until the daemon
+    replaces them with real counts.
+    """
     return {word(pool): "0/" for one in config.backends if one.route.max_requests for pool in one.pools}
 
 
 def is_complete(reply: Sequence[str]) -> bool:
-    """Return whether an old worker's reply to COMMANDS has all requests that may take a slot there.
+    """Return whether an old worker's reply to COMMANDS lists every request that may take a slot there.
 
-    A slow worker may still accept connections while the new one runs, and a reply may be cut short.
+    `show info` must report that the worker is stopping both before and after the list of sessions. A slow
+    worker may still accept connections while the new one runs, and a reply may be cut short.
     """
     return reply.count("Stopping: 1") == COMMANDS.count("show info")
 
 
 def entries(config: ProxyConfig, sessions: Sequence[str], asked_at: float) -> dict[str, str]:
-    """Return TIME/SERVER=SLOTS,... by backend, given the old workers' replies and a Unix time before them.
+    """Return the entries of LENT_FILE by backend, each in the form TIME/SERVER=SLOTS,...
 
-    A queued request may yet go to any server. So may one that has no server yet, unless its route can pass it
-    to the current worker.
+    `sessions` has the old workers' replies, and `asked_at` is a Unix time from before they were asked. A
+    queued request counts against every server, because it may yet go to any of them. So does a request that
+    has no server yet, unless its route has a hold timeout and can therefore pass it to the current worker.
     """
     used = Counter[tuple[str, str]]()
     for match in filter(None, map(_SESSION.match, sessions)):

@@ -99,7 +99,7 @@ class HAProxy:
         self._certified: tuple[Mapping[str, str], int] | None = None
         """The certificates that the current worker has, and its PID."""
         self._mapped: tuple[hosts.Maps, int] | None = None
-        """The same for its maps of hosts."""
+        """The maps of hosts that the current worker has, and its PID."""
         self._lending: tuple[int, asyncio.Task[None]] | None = None
         """The current worker's PID, and the task that tells it which slots the old workers use."""
 
@@ -142,7 +142,9 @@ class HAProxy:
             return stored.unusable
 
     async def _sync_hosts(self, pid: int, paths: Mapping[str, str], maps: hosts.Maps) -> bool:
-        """Return whether the worker has these certificates and maps now. Otherwise it takes a reload."""
+        """Update the worker's maps and certificates, and return whether it has them now. If not, it needs a
+        reload.
+        """
         if self._mapped != (maps, pid):
             self._mapped = None
             if not await hosts.sync(self._worker_socket, self._process.directory, maps):
@@ -162,10 +164,12 @@ class HAProxy:
                     self._process.end_worker(pid)
 
     async def _dismiss_clients(self) -> None:
-        """Reset the connections from before a refusal, once that is due.
+        """Reset the client connections that were opened before the node began to refuse new ones, once that
+        is due.
 
-        Their clients may repeat a held request on another node. HAProxy 3 does not notice that they have
-        left, and would pass it on too if the partition ended, so the sessions are ended as well.
+        Those clients may repeat a held request on another node. HAProxy 3 does not notice that they have
+        left, and would also pass the request on if the partition ended. So HAProxy's sessions are ended as
+        well.
         """
         if self._refusal.is_reset_due(has_busy_tasks=bool(await self.busy_tasks())):
             await _in_thread(self._refusal.reset_clients)
@@ -202,7 +206,9 @@ class HAProxy:
         return int(info["Pid"]), info.get("description", "")
 
     async def _identify_unless_hung(self) -> tuple[int, str] | None:
-        """Identify the worker, or return None after too long a silence. Raises ProxyError until then."""
+        """Return the worker's PID and generation, or None once it has not answered for MAX_SILENCE. Before
+        that, a failure to answer raises ProxyError.
+        """
         now = asyncio.get_running_loop().time()
         try:
             worker = await self._identify()
@@ -215,9 +221,10 @@ class HAProxy:
         return worker
 
     async def _follow_updates(self, generation: str) -> None:
-        """Reload once the worker runs replaced files, and no more of them than at the previous check.
+        """Reload HAProxy after an update has replaced its program or libraries.
 
-        A failure is only logged: the old worker still serves, and an error would hold up every rollout.
+        The reload waits until two checks in a row find the same replaced files. A failure is only logged: the
+        old worker still serves, and an error would hold up every rollout.
         """
         now = asyncio.get_running_loop().time()
         if now < self._next_update_check:
@@ -235,8 +242,11 @@ class HAProxy:
             logger.warning("cannot reload HAProxy after an update: error=%s", error)
 
     async def _reload(self, generation: str) -> None:
-        """Replace the worker. A check loads all certificates once more, so it comes first only after an
-        update: the master would not survive executing a program that cannot start.
+        """Replace the worker.
+
+        If HAProxy's program or libraries were updated, its configuration check runs first, because the master
+        would not survive executing a program that cannot start. Otherwise the check is skipped, because it
+        loads all certificates once more.
         """
         old_worker, _ = await self._identify()
         if replaced_files(old_worker):
@@ -279,7 +289,9 @@ class HAProxy:
             await asyncio.sleep(min(pause, lent_slots.MAX_INTERVAL))
 
     async def _old_sessions(self, worker: int) -> list[str]:
-        """Return the other workers' replies to `lent_slots.COMMANDS`. Raises ProxyError if one is lacking."""
+        """Return the other workers' replies to `lent_slots.COMMANDS`. Raises ProxyError if a reply is missing
+        or incomplete.
+        """
         workers = await self._workers()
         others = [pid for pid in workers if pid != worker]
         replies = [await runtime.ask_worker(self._process.socket, pid, lent_slots.COMMANDS) for pid in others]
@@ -332,7 +344,9 @@ class HAProxy:
     # ------------------------------------------------------------ servers
 
     async def _sync_servers(self, config: ProxyConfig, worker: int) -> None:
-        """Update the servers. If `worker` has those of the last call, only the changed pools are read."""
+        """Update the workers' servers. If `worker` still has the servers from the last call, only the pools
+        that have changed are read.
+        """
         synced = self._synced
         self._synced = None
         pools = None
@@ -368,10 +382,12 @@ class HAProxy:
     async def _set_servers(
         self, pid: int, config: ProxyConfig, pools: Set[str] | None
     ) -> set[runtime.ServerKey]:
-        """Give the current worker the servers of `pools` (None for all). Return those that it has besides.
+        """Give the current worker the servers of `pools` (None for all). Return the unwanted servers that it
+        still has.
 
-        Shares are set between additions and removals, so no request goes to a version without a server.
-        Versions are set once their servers exist, and before those have a weight and can answer a page.
+        The canaries' shares are set after servers are added and before others are removed, so that no request
+        goes to a version without a server. The map of versions is set once the new servers exist, but before
+        they get a weight and can answer a page.
         """
 
         async def run(*commands: str) -> list[str]:
@@ -458,7 +474,8 @@ class HAProxy:
         worker, _ = await self._identify()
         stats = await runtime.ask(self._worker_socket, _SHOW_BACKENDS)
         table = await runtime.ask(self._worker_socket, f"show table {backends.LATENCY_TABLE}")
-        if (await self._identify())[0] == worker:  # otherwise the replies may be cut short, or another's
+        # If the worker has changed meanwhile, the replies may be cut short or come from the other worker.
+        if (await self._identify())[0] == worker:
             by_key = runtime.parse_table(table)
             counts = runtime.parse_counters(stats, by_key)
             self._totals.record(
@@ -594,7 +611,8 @@ def _weight_commands(
 def _dequeue_commands(wanted: Mapping[runtime.ServerKey, tuple[Backend, Server]]) -> list[str]:
     """Return the commands that make idle servers take requests from the queue of `max-requests`.
 
-    Otherwise a server does that only when it finishes one, and in an overload every request is queued.
+    Otherwise a server takes a queued request only when it finishes another. During an overload every request
+    is queued, so an idle server would get none.
     """
     limits = ((key, backend.route.max_requests) for key, (backend, _) in wanted.items())
     return [f"set maxconn server {'/'.join(key)} {limit:d}" for key, limit in limits if limit]

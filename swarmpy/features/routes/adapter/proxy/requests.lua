@@ -48,9 +48,10 @@ local function unavailable(txn, reason)
   fail(txn, 503, reason, "Service unavailable", "Please try again in a moment.")
 end
 
--- HAProxy drops an action without notice when its client leaves, so a counter could not be decremented.
--- Instead each held request is counted again every second, by backend and under ALL. A new one is also
--- added to the last second, whose count stands in until the others have been counted again.
+-- Counts the held requests, by backend and under ALL. HAProxy drops an action without notice when its client
+-- leaves, so a plain counter could not be decremented. Instead, each held request is counted again every
+-- second. A new request is also added to the previous second's count, which is used until the other requests
+-- have been counted again.
 local ALL = ""
 local second, this_second, last_second = 0, {}, {}
 
@@ -93,9 +94,10 @@ local function read_peers(list)
   return true
 end
 
--- HAProxy stops reading when a request fills its buffer, and then misses a close that the kernel has seen.
--- Requests that are released together share one list of connections, which must be newer than `since`.
--- The kernel may skip a connection while others close, so only one that is absent twice has ended.
+-- Returns whether the client has closed its connection, according to the kernel. HAProxy stops reading when a
+-- request fills its buffer, and then misses the close. Requests that are released together share one list of
+-- connections, which must be newer than `since`. The kernel may skip a connection while others close, so a
+-- connection counts as closed only if it is absent from two readings.
 local open = { at = 0, bytes = 0 }
 
 local function has_left(txn, since)
@@ -115,7 +117,8 @@ local function has_left(txn, since)
 end
 
 -- HAProxy 3 does not watch an HTTP/1 connection until its request goes to a server, so held requests ask the
--- kernel. The longer its list is, the less often it is read. It must be newer than the request.
+-- kernel whether their client has left. The longer the kernel's list of connections is, the less often it is
+-- read. The list must be newer than the request.
 local function has_left_meanwhile(txn)
   local since = now_ms(txn) - WATCH_MS - open.bytes // WATCH_BYTES_PER_MS
   return txn.f:fc_http_major() == 1 and since > txn:get_var("txn.start") and has_left(txn, since)
@@ -147,8 +150,9 @@ local function is_full(txn, server)
   return (txn.f:be_conn_free() == 0 and txn.f:nbsrv() > 0) or txn.f:queue() > 0
 end
 
--- Returns the slots that workers from before a reload use, as SERVER=COUNT,... or nil, and when the daemon
--- counted them. Until it has, the list is empty, and no slot is free.
+-- `lent_slots` returns the slots that workers from before a reload still use, as SERVER=COUNT,... or nil, and
+-- the time at which the daemon counted them. Until the daemon's first count, the list is empty, which means
+-- that no slot is free.
 local unknown_until = math.huge
 
 core.register_task(function()
@@ -163,7 +167,8 @@ local function lent_slots(txn, backend)
   end
 end
 
--- Whether a count that is about to be renewed may be all that keeps a request from a slot.
+-- Whether the request may be kept from a slot only by a count of lent slots from before `since`. The daemon
+-- is about to renew such a count.
 local function awaits_count(txn, backend, server, since)
   local lent, counted_at = lent_slots(txn, backend)
   return lent and counted_at < since and txn.f:stopping() == 0 and not is_full(txn, server)
@@ -188,8 +193,9 @@ local function find_unlent(txn, list, server, claimed)
   return best ~= nil or not is_listed
 end
 
--- Returns whether the request may go on, and claims its slot. HAProxy counts the slot only after the action has
--- returned, so the claim stands for other threads until this one is back, or for `lease_ms`.
+-- Returns whether the request may go on, and claims its slot. HAProxy counts the slot only after the action
+-- has returned. So other threads must respect the claim until this thread calls the function again, or until
+-- `lease_ms` has passed.
 local claims = {}
 
 local function claim_slot(txn, backend, server, lease_ms)
@@ -212,8 +218,9 @@ local function claim_slot(txn, backend, server, lease_ms)
   return true
 end
 
--- When a backend loses its last task, HAProxy leaves its queue to time out. Setting the limit of the backup
--- server makes that take the queue, if it is in use, and so those requests are held too.
+-- When a backend loses its last task, HAProxy leaves the requests in its queue to time out. Setting the
+-- backup server's limit again makes that server take the queued requests, if it is in use, so that they are
+-- held too.
 local queued_at = {}
 
 core.register_task(function()
@@ -248,12 +255,14 @@ local function resume(txn)
   txn:set_var("txn.resumed_last", txn:get_var("txn.last") or 0)
 end
 
--- Waits until the backend has a task and no gap behind it, for at most `seconds` since the request began. A
--- request that cannot wait is passed on if there is a task. The action also returns in a worker that a reload
--- has replaced, whose backup server then passes the request to the new one.
+-- Waits until the backend has a task and no service that it depends on is being replaced, for at most
+-- `seconds` since the request began. Either kind of wait is called a gap. A request that cannot wait is
+-- passed on if there is a task. The action also returns in a worker that a reload has replaced, whose backup
+-- server then passes the request to the new worker.
 --
--- A request that was held then waits as long for a free slot, and an upload does so for QUEUE_MS. One that
--- arrives within `seconds` of a gap counts as held, because the slots may still be busy with that backlog.
+-- A request that was held then waits for a free slot until the same deadline, and an upload waits for
+-- QUEUE_MS. A request that arrives within `seconds` of a gap counts as held, because the slots may still be
+-- busy with the gap's backlog.
 local gap_at = {}
 
 core.register_action("hold", { "http-req" }, function(txn, seconds)
@@ -317,7 +326,7 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
       count(this_second, backend)
     end
     slept_at = now_ms(txn)
-    -- The fewer wait for a slot, the more often each looks, so that none stays free for long.
+    -- The fewer requests wait for a slot, the more often each one polls, so that no slot stays free for long.
     sleep(txn, in_gap and POLL_MS or math.random(5, math.min(10 + held(backend), 2 * POLL_MS)))
   end
   local method = txn.sf:method()

@@ -72,7 +72,8 @@ local function candidates(route, accepts)
   return servers, exists
 end
 
--- Returns one of those servers, or nil. It waits for the first, which another node may be using already.
+-- Returns a server of a version that `accepts`, or nil. If such a version exists but has no server here yet,
+-- it waits for the first one, which another node may be using already.
 local function await_server(txn, route, accepts)
   for _ = 1, MAX_WAIT_MS // POLL_MS do
     local servers, exists = candidates(route, accepts)

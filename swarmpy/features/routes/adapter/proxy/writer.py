@@ -21,7 +21,9 @@ class Written(NamedTuple):
 
 
 class ConfigWriter:
-    """Assumes nothing about the directory until it has written it, and again after a failure."""
+    """Writes the proxy's files. The first write, and the first after a failure, assumes nothing about the
+    directory and writes every file.
+    """
 
     def __init__(self, process: MasterProcess) -> None:
         self._process = process
