@@ -263,7 +263,10 @@ def _includes(present: Need, need: Need) -> bool:
 
 
 def is_powerful(need: Need) -> bool:
-    """Return whether the container's processes can use the setting. A route's secret goes to the proxies."""
+    """Return whether the container's processes can use the setting.
+
+    They cannot use a route's secret, because only the proxies get it.
+    """
     return need.grant.kind not in KEPT_KINDS and not (need.grant.kind == "secret" and need.detail)
 
 
