@@ -43,7 +43,9 @@ class _Departure:
     path: str
     volume: str
     names: tuple[str, ...]
-    """The names that confirm it: the volume's own and, first, the template that it comes from."""
+    """The names with which a user can confirm leaving the volume: the spec's name template, then the volume's
+    own name.
+    """
     successor: str
     """What the task gets there instead, or "" if that is the container's own directory."""
     to_other_volume: bool
@@ -55,8 +57,10 @@ class _Departure:
 def check(
     state: ClusterState, old: Service, new: Service, requested: Mapping[str, str] | None = None
 ) -> None:
-    """Reject such a change unless a label of either spec, or among `requested`, names the volume. Raises
-    FailedPrecondition.
+    """Reject a change that takes a task off the volume with its data, unless the user has confirmed it.
+
+    The label `leave-volume` confirms it by naming the volume, in either spec or in the labels `requested`.
+    Raises FailedPrecondition.
     """
     found = _unconfirmed(state, old, new, requested or {})
     if found and not _undoes_failure(state, old, new, {item.path for item in found}):
@@ -64,9 +68,11 @@ def check(
 
 
 def check_renamed(state: ClusterState, old: Service, new: Service, created: Sequence[Service]) -> None:
-    """Apply `check` to a new service that has the image and a mount's path of one that its stack has lost.
+    """Apply `check` to a new service that looks like `old` under another name.
 
-    `created` has all new services, of which another may take the volume over. Raises FailedPrecondition.
+    That is a service with the same image repository and a mount at the same path as `old`, which has left its
+    stack. `created` has all new services, because another of them may take the volume over. Raises
+    FailedPrecondition.
     """
     if not _is_alike(old, new):
         return
@@ -112,14 +118,14 @@ def _error(old: Service, new: Service, found: list[_Departure]) -> FailedPrecond
 
 
 def departure_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
-    """Name the volumes whose data the tasks leave, where that is admitted."""
+    """Warn about each volume with data that the new tasks of an admitted change no longer mount."""
     found = {item.names[0]: item for item in _departures(state, old, new)} if old is not None else {}
     for name, item in found.items():
         yield f"the new tasks no longer have volume {name} at {item.path}: its data is kept, but not copied"
 
 
 def confirmed_by(labels: Mapping[str, str]) -> frozenset[str]:
-    """Return what a service's labels allow its tasks to leave."""
+    """Return the names of the volumes that a service's labels allow its tasks to leave."""
     with suppress(ValueError):  # an older version stored any value
         return parse_leave(labels.get(LEAVE_LABEL, ""))
     return frozenset()
@@ -141,7 +147,7 @@ def _undoes_failure(state: ClusterState, old: Service, new: Service, paths: set[
 def _has_failed(state: ClusterState, service: Service) -> bool:
     """Return whether the service's last update is unfinished or has failed.
 
-    In a stack, an update has also failed if its release has, even through another service.
+    In a stack, an update has also failed if its release has failed, even because of another service.
     """
     if service.update is not None and service.update.state in ("updating", "paused"):
         return True
@@ -197,7 +203,10 @@ def _gained(state: ClusterState, before: Task, after: Task, new: Service) -> lis
 
 
 def _had_before(state: ClusterState, service: Service, task: Task, item: data.Storage) -> bool:
-    """Return whether the slot has used the volume, or a spec that a rollback can return to has its mount."""
+    """Return whether the slot has used the volume `item` before, or an earlier spec has the same mount.
+
+    Only the specs that a rollback can return to count.
+    """
     if any(user_of(task) in copy.users for copy in state.volumes_named(item.source)):
         return True
     kept = (one for one in state.release_specs if (one.kind, one.name) == ("service", service.name))
@@ -245,8 +254,9 @@ def _written(state: ClusterState, service: Service, task: Task) -> Iterator[tupl
 
 
 def _successor(old: Mount, named: Mount | None, other: Mount | None, *, is_declared: bool) -> str | None:
-    """Describe what takes the place of a volume. Return None if it stays, or is declared disposable, and ""
-    if nothing does.
+    """Describe what the new task gets in place of the volume `old`, or return "" if it gets nothing.
+
+    Return None if the volume stays, or if an unnamed volume is now declared disposable.
     """
     if named is not None and named.source != old.source:
         return f"volume {named.source}"

@@ -1,4 +1,4 @@
-"""Admission of services with shared volumes: what a command makes shared, and what it says about that."""
+"""Admission of services with shared volumes: which volumes a command makes shared, and the warnings."""
 
 from collections.abc import Iterator
 
@@ -34,7 +34,10 @@ def infer(state: ClusterState, new: Service) -> Service:
 
 
 def check_database(state: ClusterState, old: Service | None, new: Service) -> None:
-    """Reject a second replica of a Compose file's database on one folder. Raises FailedPrecondition."""
+    """Reject several replicas of a Compose file's database that would write to one folder.
+
+    Raises FailedPrecondition.
+    """
     if not is_from_compose(new.view.labels) or not is_database(state, new):
         return
     if folders := _folders_of_replicas(state, new) - (_folders_of_replicas(state, old) if old else set()):
@@ -58,7 +61,9 @@ def _folders_of_replicas(state: ClusterState, service: Service) -> set[str]:
 
 
 def sharing_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
-    """Say which volumes the replicas begin to share, what stands in the way, and where they get copies."""
+    """Warn about volumes that the replicas begin to share, replicas that cannot run on that volume's node,
+    and volumes of which each node gets a separate copy.
+    """
     if not new.view.task_template.container.mounts:
         return
     known = [item.name for item in old.shared_volumes if item.reason in ("label", "replicas")] if old else []

@@ -1,4 +1,4 @@
-"""Updates that give a second task to a service whose data belongs to one.
+"""Checks updates that add a second task to a service whose volume has a single writer.
 
 On another node, a second replica would serve clients from an empty volume of the same name.
 """
@@ -19,8 +19,10 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def check(state: ClusterState, old: Service, new: Service, *, is_from_file: bool) -> None:
-    """Reject such an update under the affinity `auto`, unless the volume is known to be fit for sharing, or a
-    Compose file asks for that. Raises FailedPrecondition.
+    """Reject a second replica on a single writer's volume under the affinity `auto`. Raises
+    FailedPrecondition.
+
+    The update passes if the volume is known to be fit for sharing, or a Compose file asks to share it.
     """
     is_compose = is_from_compose(new.view.labels)
     accepted = {
@@ -38,8 +40,9 @@ def check(state: ClusterState, old: Service, new: Service, *, is_from_file: bool
 
 
 def _is_shared(state: ClusterState, service: Service, name: str) -> bool:
-    """Return whether the service's replicas or its label have shared the volume. Outside Compose, those of
-    another service count too.
+    """Return whether the volume is already shared, by the service's replicas or by its label.
+
+    For a service that is not from Compose, it also counts if another service has shared the volume.
     """
     sharing = affinity.shared_by(state.services).get(name, ())
     if is_from_compose(service.view.labels):
@@ -49,7 +52,9 @@ def _is_shared(state: ClusterState, service: Service, name: str) -> bool:
 
 
 def scaling_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
-    """Warn of such an update where it is admitted: under `required`, or in a rollback."""
+    """Warn about a second replica on a single writer's volume where `check` does not refuse it: under the
+    affinity `required`, or in a rollback.
+    """
     if (
         old is not None
         and affinity.protects_data(state, new)

@@ -56,7 +56,7 @@ def _requested(service: Service | None) -> list[NamedVolume]:
 
 
 def _parted_from_data(state: ClusterState, new: Service) -> Iterator[str]:
-    """Warn about the slots that get a new task which the node with their data cannot take."""
+    """Warn about each slot whose new task cannot run on the node that has the slot's data."""
     mode = mode_of(new)
     strength = affinity.affinity_of(state, new)
     if mode.per_node or strength == NONE:
@@ -87,7 +87,7 @@ def _parted_from_data(state: ClusterState, new: Service) -> Iterator[str]:
             continue
         if (
             hindrance and (sites := binds.sites(planned, new, task)) and sites.last
-        ):  # nodes are yet to be asked
+        ):  # the nodes have not been asked for the bind sources yet
             yield f"{moves} once a node that fits has {listed(sites.paths)}; until then, the task waits"
             continue
         beside_old = obstacle == NO_ROOM and slot in live and new.update_order == "start-first"
@@ -173,7 +173,8 @@ def _conflicts_on_nodes(
     templated = any("{{" in volume.name for volume in _requested(new))
     slots = range(1, min(mode_of(new).replicas(new) or 1, MAX_SLOTS if templated else 1) + 1)
     found: dict[tuple[str, str], set[str]] = {}
-    # A file cannot define the volume of a project's folder, and a take-over binds that to the old folder.
+    # Skip the volumes of a project's folders: a stack file cannot define them, and a take-over binds them to
+    # the old folders.
     folders = project_mounts.from_labels(new.view.task_template.container.labels).folders
     for node_id, volumes in existing.items():
         slot_keys = (node_id,) if mode_of(new).per_node else slots
