@@ -3,7 +3,8 @@
 A machine that loses power or is cut off sends no FIN and no RST. Its peers would wait for 15 minutes after
 their next write, and for ever in a read, so a connection pool would stay unusable long after a failover.
 
-Silence alone proves nothing: a node whose daemon is stopped answers no probes, but its containers work.
+An unresponsive node alone proves nothing: a node whose daemon is stopped answers no probes, but its
+containers work.
 """
 
 from collections.abc import Mapping, Set
@@ -16,17 +17,17 @@ class Verdict(NamedTuple):
     """The result for one network."""
 
     suspects: Mapping[str, Endpoint]
-    """By ID, the endpoints whose node has been silent, and that have not been seen serving since."""
+    """By ID, the endpoints whose node has been unresponsive, and that have not been seen serving since."""
     dead: frozenset[str]
     """The addresses whose connections are to be aborted."""
 
 
 def judge(table: NetworkTable, silent: Set[str], suspects: Mapping[str, Endpoint]) -> Verdict:
-    """Judge a network's endpoints, given the addresses of the silent nodes and the previous suspects.
+    """Judge a network's endpoints, given the addresses of the unresponsive nodes and the previous suspects.
 
-    An endpoint is dead if it has left the table as a suspect, as after a reboot. So is a task on a silent
-    node that the leader has taken out of service, or a fenced one, once its clients have another task.
-    A suspect's fixed address is dead for one verdict, when it passes to a task that has yet to start.
+    A suspect is dead once it has left the table, as after a reboot. A task that the leader has taken out of
+    service is dead if its node is unresponsive or the task is fenced, once its clients have another task. A
+    suspect's fixed address is dead for one verdict, when it passes to a task that has yet to start.
     """
     present = {one.id for one in table.endpoints}
     taken = {address for one in table.endpoints for address in one.addresses}

@@ -106,7 +106,8 @@ class _Zone:
     def find_in_stack(self, name: str, stack: str) -> list[str] | None:
         """Like `find_service`, but only if a service of `stack` has the name.
 
-        Its name in the stack file means that service alone. Stacks may share any other alias on purpose.
+        If the name is that service's name in the stack file, only the stack's own service answers. Any other
+        alias resolves to all services that have it, because stacks may share an alias on purpose.
         """
         alias = name.removeprefix("tasks.")
         entries = self._services.get(alias, [])
@@ -142,7 +143,10 @@ class _Zone:
         ]
 
     def _is_private(self, container: Endpoint, name: str) -> bool:
-        """Only admins create services outside a stack, so their names are for everyone."""
+        """Return whether `name` is a hostname that only the container's own stack may resolve.
+
+        A service outside any stack has no private names, because only admins create such services.
+        """
         is_private = container.has_private_hostname and name == container.hostname
         return is_private and bool(self.stacks.get(container.service_id))
 

@@ -9,9 +9,17 @@ without the network that it was created on.
 """
 
 _SEPARATOR = "+"
-"""No cluster network's name has it. It sorts before their characters, which keeps the order of interfaces."""
+"""No cluster network's name contains this character.
+
+It sorts before every character that such a name can have, so a private name keeps the order of the
+container's interfaces.
+"""
 _SORTS_LAST = "~"
-"""The Engine resolves a container's own names on its first network by name, which should not be ingress."""
+"""Makes the ingress network's name sort last.
+
+The Engine resolves a container's own names on the network whose name sorts first, and that should not be the
+ingress network.
+"""
 
 
 def private_name(network: str, task_id: str, *, ingress: bool) -> str:
@@ -26,7 +34,7 @@ def cluster_name(engine_network: str) -> str:
 
 
 def of_task(engine_network: str, task_id: str) -> str:
-    """Return the name that the network has for another task. That of a shared one is the same."""
+    """Return the name of the same Engine network for the task `task_id`. A shared network keeps its name."""
     shared, separator, _ = engine_network.partition(_SEPARATOR)
     return f"{shared}{separator}{task_id}" if separator else shared
 

@@ -38,7 +38,10 @@ ERROR_WAIT = 10.0
 may be holding requests meanwhile.
 """
 NOT_READY = frozenset({502, 503, 504})
-"""The statuses of a server that is warming up or waits for its own backend, which get longer."""
+"""The HTTP statuses of a server that is warming up or waits for its own backend.
+
+A task may answer with these for longer than with other errors.
+"""
 PREFERRED_NOT_READY_WAIT = 60.0
 """Seconds to wait on a `NOT_READY` status if the task will get traffic anyway."""
 UNREACHABLE_WAIT = 5.0
@@ -84,7 +87,9 @@ class Verdict:
     note: str = ""
     """What it is waiting for, or a warning about a task that is ready."""
     overdue: AwaitAnswer | None = None
-    """The probe behind `error`, if the task has not answered it, or only that it is not ready."""
+    """The probe that caused `error`, if the task gave no answer to it or answered with a `NOT_READY`
+    status.
+    """
 
 
 class ProbedContainer(readiness.StartedContainer, Protocol):
@@ -209,7 +214,10 @@ def _headers(route: Route, host: str, address: str) -> Iterator[tuple[str, str]]
 
 
 def _limit(assigned: AssignedTask) -> float:
-    """Return the longest wait in seconds. The label only raises it, because it was set for the ports."""
+    """Return the longest wait for an answer, in seconds.
+
+    The label `listen-wait` can raise it but not lower it, because the label was set for the wait on ports.
+    """
     return max(readiness.ROUTE_WAIT, readiness.wait_timeout(assigned.service_labels, routed=True))
 
 

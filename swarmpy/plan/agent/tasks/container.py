@@ -44,7 +44,10 @@ CLUSTER_LABEL = "io.swarmpy.cluster"
 GRACE_LABEL = "io.swarmpy.grace"
 """Label with the seconds between the stop signal and SIGKILL, used once the task is no longer known."""
 TASK_LABEL = "com.docker.swarm.task.id"
-"""Label with the ID of the task for which the container was created. `task_of` tells which has it now."""
+"""Label with the ID of the task for which the container was created.
+
+`task_of` tells which task has the container now.
+"""
 TASK_NAME_LABEL = "com.docker.swarm.task.name"
 NODE_LABEL = "com.docker.swarm.node.id"
 DEFAULT_GRACE = 10.0
@@ -134,7 +137,7 @@ def _set_engine_options(body: dict[str, Any], spec: ContainerSpec) -> None:
         section, _, field = option.field.rpartition(".")
         target = body[section] if section else body
         target[field] = int(text) if field in ("CpuShares", "MemoryReservation") else text
-    if "UTSMode" in body["HostConfig"]:  # the Engine refuses a name of the container's own
+    if "UTSMode" in body["HostConfig"]:  # the Engine refuses a hostname together with UTSMode
         body.pop("Hostname", None)
 
 
@@ -169,7 +172,11 @@ def _connections(
 def on_private_networks(
     task_id: str, body: Mapping[str, Any], connections: tuple[Connection, ...]
 ) -> tuple[dict[str, Any], tuple[Connection, ...]]:
-    """Change what `create_body` has returned for a hostname that came with the data, like one of a spec."""
+    """Move the result of `create_body` to private Engine networks.
+
+    This is for a hostname that is stored with the task's data, which needs them just as a hostname in the
+    spec does.
+    """
     renamed = []
     for one in connections:
         if one.engine_config is None and not private_networks.task_of(one.network):
@@ -264,7 +271,7 @@ def _labels(task: AssignedTask, spec: ContainerSpec, cluster_id: str) -> dict[st
 def task_of(name: str, labels: Mapping[str, str]) -> str:
     """Return the ID of the task that has the container with this name and these labels, or "".
 
-    A task that takes over a container gives it its own name, which differs from the first only in the ID.
+    A task that takes over a container renames it. The new name differs from the original only in the task ID.
     """
     slot, _, task_id = name.rpartition(".")
     if slot and slot == labels.get(TASK_NAME_LABEL, "").rpartition(".")[0]:

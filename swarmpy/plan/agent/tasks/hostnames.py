@@ -1,6 +1,7 @@
 """The node's decisions about hostnames that are stored with a task's data (see plan/volumes/hostnames.py).
 
-Services can share a volume, so it has a record for each. A renamed service finds its own by its program.
+Services can share a volume, so the volume has a record for each service. A renamed service finds its record
+by the checksum of its program (`Record.program`).
 """
 
 import zlib
@@ -16,14 +17,14 @@ from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import template_view
 
 MAX_RECORDS = 16
-"""Per volume or folder. Those that were written longest ago give way."""
+"""The most records per volume or folder. Beyond that, the oldest are dropped."""
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
     """The hostname with which a service has used some data."""
 
     service: str
-    """Its name within its stack, which a copy of the stack has too."""
+    """The service's name without its stack's prefix, so that a copy of the stack matches too."""
     program: int
     """The checksum of its image's name, its command and its variables."""
     hostname: str
@@ -36,7 +37,10 @@ class Lookup:
     sources: tuple[str, ...]
     default: Record
     derived: str
-    """The only one of the names that nobody can have chosen."""
+    """The hostname derived from the service's name and slot.
+
+    Unlike the others, no user can have chosen it.
+    """
 
 
 def record_of(task: AssignedTask, hostname: str) -> Record:
@@ -47,7 +51,11 @@ def record_of(task: AssignedTask, hostname: str) -> Record:
 
 
 def lookup(task: AssignedTask, body: Mapping[str, Any]) -> Lookup | None:
-    """Return the lookup for a create request, unless the container has the name of its node or of another."""
+    """Return the hostname lookup for a create request.
+
+    Return None if the task keeps no hostname, or if its container uses the hostname of its node or of another
+    container.
+    """
     host = body["HostConfig"]
     is_borrowed = host.get("UTSMode") or host.get("NetworkMode", "").partition(":")[0] in (
         "host",
@@ -61,7 +69,10 @@ def lookup(task: AssignedTask, body: Mapping[str, Any]) -> Lookup | None:
 
 
 def choose(stored: Sequence[Record], default: Record) -> str:
-    """Return the hostname for a new container. An imported archive can hold any records."""
+    """Return the hostname for a new container.
+
+    Stored records are validated, because an imported archive can hold anything.
+    """
     valid = [record for record in stored if is_engine_hostname(record.hostname)]
     own = [record for record in valid if record.service == default.service]
     renamed = [record for record in valid if record.program == default.program]

@@ -12,14 +12,19 @@ _BY_HEALTH: dict[str, ImageCheck] = {"starting": "pending", "unhealthy": "failin
 
 
 def as_judged(local: LocalTask, container: Container) -> Container:
-    """Return the container without its health, if that does not count."""
+    """Return the container as the planner should see it: without its health while its image's check is
+    ignored.
+    """
     if local.assigned.image_check != "ignore" or to_report(local, container) == "passed":
         return container
     return replace(container, health="", ignored_health=container.health)
 
 
 def to_report(local: LocalTask, container: Container) -> ImageCheck:
-    """Return `TaskStatus.image_check`. Once the task has reported anything, it reports up to its pass."""
+    """Return `TaskStatus.image_check`.
+
+    Once a task has reported a result, it keeps reporting until the check has passed.
+    """
     reported = local.status.image_check
     if reported == "passed" or not (reported or local.assigned.image_check):
         return reported

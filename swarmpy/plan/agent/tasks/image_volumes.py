@@ -1,7 +1,7 @@
 """The node's decisions about volumes that only an image declares. The leader's are in plan/volumes/kept.py.
 
 The node reports their names and which of them are empty, and does not delete those that hold data. It also
-has these volumes, and the named ones over a built image, follow the image's files.
+updates the image's files in these volumes, and in the named volumes that are mounted over a built image.
 """
 
 from collections.abc import Iterator
@@ -40,7 +40,10 @@ def kept_volumes(local: LocalTask) -> ImageVolumes:
 
 
 def kept_folders(node_state: WorkerState, local: LocalTask) -> KeptFolders | None:
-    """Return the kept volumes whose files are still in an earlier task's container, if this node has that."""
+    """Return the kept volumes whose files are still in an earlier task's container.
+
+    Return None if this node does not have that container.
+    """
     source = node_state.tasks.get(local.assigned.copied_from)
     if source is None:
         return None
@@ -79,16 +82,21 @@ def _with_other_image(node_state: WorkerState, local: LocalTask) -> Iterator[Loc
 
 
 def _created_volumes(local: LocalTask, container: Container) -> ImageVolumes:
-    """Return the image volumes that the Engine created for this container. Those of a job hold no data."""
+    """Return the image volumes that the Engine created for this container.
+
+    A job has none, because its image volumes hold no data.
+    """
     if local.assigned.job:
         return ()
     return tuple(item for item in container.anonymous_volumes if item[0] in container.image_volumes)
 
 
 def inspection(node_state: WorkerState, local: LocalTask, container: Container) -> InspectVolumes | None:
-    """Return the inspection that is due. There is one after the container's start and one after its exit.
-    If an earlier daemon made that, it is repeated before the container's removal. Another follows once the
-    tasks with other images have ended, as after an update with start-first or its rollback.
+    """Return the inspection of the container's volumes that is due, or None.
+
+    One is due after the container starts, and one after it exits. If an earlier daemon process made the
+    latter, it is repeated before the container is removed. Another is due once the tasks with other images
+    have ended, as after a start-first update or its rollback.
     """
     is_leaving = local.unassigned or local.assigned.desired is TaskState.REMOVE
     if container.state == "created" or (local.status.state in TERMINAL and not is_leaving):

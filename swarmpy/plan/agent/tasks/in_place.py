@@ -1,9 +1,9 @@
 """The node's decisions about restarts in place. The leader's are in plan/orchestrator/in_place.py.
 
 A task takes over its predecessor's exited container by connecting it with its own addresses, and renaming it.
-Labels cannot change, so the name says whose it is (see `container.task_of`). Until it starts again, the
-container is planned like a new one. The task's status records when it last exited, which tells whether it has
-run since, also after a restart of the daemon.
+A container's labels cannot change, so its name says which task has it (see `container.task_of`). Until it
+starts again, the container is planned like a new one. The task's status records when it last exited, which
+tells whether it has run since, also after a restart of the daemon.
 """
 
 from collections.abc import Mapping
@@ -32,7 +32,10 @@ class Offer(NamedTuple):
 
 
 def offer(now: int, node_state: WorkerState, local: LocalTask) -> Offer | None:
-    """Return the container that a task without one is to take over. With None, it gets a new one."""
+    """Return the existing container that a task without a container should take over.
+
+    With None, the task gets a new container.
+    """
     if local.unstartable_id:
         return None
     for key in local.assigned.predecessors:
@@ -54,7 +57,10 @@ def _is_usable(owner: LocalTask, container: Container) -> bool:
 
 
 def _is_interchangeable(node_state: WorkerState, old: LocalTask, new: LocalTask) -> bool:
-    """Compare what two tasks with one spec can differ in: their GPUs, and the values of placeholders."""
+    """Return whether the container of `old` also suits `new`.
+
+    Two tasks with the same spec can still differ in their GPUs, and in the values of placeholders.
+    """
     if old.assigned.generic != new.assigned.generic:
         return False
     spec = template_view(new.assigned.template).container
@@ -70,7 +76,10 @@ def _is_interchangeable(node_state: WorkerState, old: LocalTask, new: LocalTask)
 
 
 def _may_wait(now: int, owner: LocalTask, local: LocalTask) -> bool:
-    """Return whether to wait for a container that has not ended. The two tasks may be meant to overlap."""
+    """Return whether a task should wait for its predecessor's container to exit.
+
+    It does not wait for a predecessor that is to keep running, because the two tasks may be meant to overlap.
+    """
     if local.assigned.desired < TaskState.RUNNING:
         return True
     if max(owner.assigned.desired, owner.status.state) <= TaskState.RUNNING and not owner.stop_reason:
@@ -80,7 +89,10 @@ def _may_wait(now: int, owner: LocalTask, local: LocalTask) -> bool:
 
 
 def hooks_passed(old: LocalTask, new: LocalTask) -> int:
-    """Return how many `post_start` hooks to skip. As under Compose, a deployment's restart runs all."""
+    """Return how many `post_start` hooks to skip because they have run in the container.
+
+    As under Compose, a restart by a deployment runs all hooks again.
+    """
     before, after = (template_view(one.assigned.template).force_update for one in (old, new))
     return old.hooks_passed if before == after else 0
 
@@ -98,7 +110,7 @@ def awaits_start(local: LocalTask | None, container: Container) -> bool:
 
 
 def as_planned(local: LocalTask | None, container: Container) -> Container:
-    """Return the container without its predecessor's run, if the task has yet to start it."""
+    """Return the container as if it were newly created, if the task has taken it over but not started it."""
     if not awaits_start(local, container):
         return container
     return replace(container, state="created", exit_code=0, oom_killed=False)
@@ -121,9 +133,9 @@ class Run(NamedTuple):
 
     task_id: str
     since: int
-    """By the node's clock (ns); 0 for the first."""
+    """When the run began, by the node's clock (ns); 0 for the first run."""
     until: int = 0
-    """When the next one begins; 0 for the last."""
+    """When the next run began; 0 for the last run."""
 
 
 def runs(tasks: Mapping[str, LocalTask], container_id: str, first_task_id: str) -> list[Run]:

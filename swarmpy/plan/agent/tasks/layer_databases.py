@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 from swarmpy.model import databases, storage
 
 MAX_CANDIDATES = 50
-"""Files whose first bytes are read where each costs a request to the Engine."""
+"""The most files whose first bytes are read, where each read costs a request to the Engine."""
 WAL_SUFFIX = "-wal"
 _WAL_MAGIC = b"\x37\x7f\x06"
 _SYSTEM_TREES = ("/dev/", "/usr/lib/", "/usr/share/fonts/", "/var/lib/dnf/", "/var/lib/rpm/")

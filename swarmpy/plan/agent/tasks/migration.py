@@ -1,8 +1,8 @@
 """More time for a new image that may be migrating its data (`AssignedTask.may_migrate`).
 
 Many applications migrate before they listen, and do not recover from being stopped halfway: Nextcloud stays
-in maintenance mode, and Ghost keeps its lock. So a start that has run out of time goes on for as long as the
-task works, up to `MAX_START`. After that, the limit that it has missed applies.
+in maintenance mode, and Ghost keeps its lock. So a task that has missed a start timeout gets more time for as
+long as it uses CPU or disk, up to `MAX_START_SECONDS`. After that, the missed timeout applies.
 
 A migration that runs in a database leaves the task itself idle. So the work of the services that it depends
 on counts as its own. They may run on other nodes, so the leader reads it: `manager.migration_watcher`.
@@ -24,9 +24,9 @@ from swarmpy.plan.agent.tasks.model import Container, LocalTask, Wait
 IDLE_LIMIT = 120.0
 """Seconds without work after which a task is taken to hang."""
 RECHECK = 10.0
-"""The timeout of the waits that go on. The task is then judged again."""
+"""The timeout in seconds of each extended wait. The task is then judged again."""
 MIN_CPU_SECONDS = 0.5
-"""Less than this is not work: a server that hangs still runs its timers, and answers its probes."""
+"""Less CPU time than this does not count as work: a hung server still runs its timers and answers probes."""
 
 
 class Reading(NamedTuple):
@@ -38,7 +38,7 @@ class Reading(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class IdleTime:
-    """A task's latest reading, and before it those since which it has not worked."""
+    """A task's readings since it last worked, oldest first."""
 
     readings: tuple[Reading, ...] = ()
 
@@ -54,7 +54,10 @@ class IdleTime:
 
 
 def _has_worked(before: Activity | None, after: Activity | None) -> bool:
-    """Compare two readings. A task that cannot be read is assumed to work."""
+    """Return whether a task has worked between two readings.
+
+    A task that cannot be read is assumed to work.
+    """
     if before is None or after is None:
         return True
     # The totals fall if a process ends that nothing has waited for.
@@ -76,7 +79,7 @@ def is_candidate(local: LocalTask) -> bool:
 
 
 def extension(now: int, local: LocalTask, container: Container) -> Extension | None:
-    """Return how a task goes on that has missed a limit of its start. None: the usual rules apply."""
+    """Return the extra time for a task that has missed a start timeout, or None if the usual rules apply."""
     if not is_candidate(local) or not container.pid or container.link_error:
         return None
     if _is_idle(local.assigned, container) or now >= container.started_at + MAX_START_SECONDS * SECOND:

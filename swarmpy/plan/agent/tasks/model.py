@@ -52,7 +52,10 @@ class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
     prepared: bool = False
     """Whether the image has been pulled or found since this process started."""
     image: str = ""
-    """The name under which it was then in the Engine. A copy from another node has its own."""
+    """The name that the image had in the Engine when it was prepared.
+
+    A copy from another node has its own name.
+    """
     engine_error: str = ""
     """The Engine's error for a failed action. It terminates the task."""
     stop_reason: str = ""
@@ -67,10 +70,10 @@ class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
     blockers: frozenset[str] = frozenset()
     """The IDs of the containers that kept one of its volumes from being created again."""
     hostname_sources: tuple[str, ...] = ()
-    """Where its hostname has been stored since this process started."""
+    """The volumes and folders in which the task's hostname has been stored since this process started."""
     hooks_passed: int = 0
     hook_error: str = ""
-    """How the `post_start` hook after those that passed has failed."""
+    """The error of the first `post_start` hook that has not passed, or ""."""
     hook_execs: dict[str, str] = {}
     """The IDs of the exec instances of the hooks that may have started, by container and hook."""
 
@@ -111,14 +114,14 @@ class Container(msgspec.Struct, frozen=True):
     image_id: str = ""
     hostname: str = ""
     listeners: Listeners | None = None
-    """None unless they are being counted."""
+    """The container's listeners, or None unless they are being counted."""
     exposed_ports: tuple[int, ...] = ()
     written_volumes: tuple[str, ...] = ()
     unlimited_logs: bool = False
     answers: Mapping[str, Observation] = msgspec.field(default_factory=dict)
     """What it has answered to readiness probes, by route."""
     has_listened: bool = False
-    """Watched only if its task may complete."""
+    """Whether the container has listened on a port. This is watched only if its task may complete."""
     is_own_exit: bool = False
     """Whether its process is known not to have been stopped by a signal, the Engine or a shutdown."""
     idle_for: float = 0.0
@@ -126,7 +129,7 @@ class Container(msgspec.Struct, frozen=True):
     name: str = ""
     finished_at: int = 0
     dependencies_idle_for: float = 0.0
-    """The same for the services that its task depends on, as far as the leader has told."""
+    """Like `idle_for`, for the services that its task depends on, as last reported by the leader."""
     ignored_health: str = ""
     """What `health` would be if its image's check counted."""
 
@@ -207,7 +210,7 @@ class Pull:
     image: str
     auth: str = ""
     copy_key: str = ""
-    """What to ask the other nodes for if the registry refuses."""
+    """The key by which to request a copy of the image from other nodes, if the registry refuses the pull."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,7 +244,10 @@ class TakeOver:
     name: str
     connections: tuple[Connection, ...] = ()
     hostname: hostnames.Lookup | None = None
-    """Where the task's data says which hostname the container must have. The default is the one it has."""
+    """Where to look up the hostname that is stored with the task's data.
+
+    Its default is the container's current hostname.
+    """
     scratch_folders: tuple[str, ...] = ()
     hooks_passed: int = 0
     """The `post_start` hooks that have run in the container. As under Compose, a restart repeats none."""
@@ -266,13 +272,13 @@ class Start:
     container_id: str
     mounts: Mounts | None = None
     marks: tuple[MarkParams, ...] = ()
-    """What to store beside its volumes first."""
+    """The marks to store beside the container's volumes before it starts."""
     kept: ImageVolumes = ()
     followed: Followed = NOT_FOLLOWED
-    """Both get the files of its image first."""
+    """The `kept` and `followed` volumes get the image's files before the container starts."""
     reuse: Reuse | None = None
     first_task_id: str = ""
-    """Both are set for a container that was taken over."""
+    """`reuse` and `first_task_id` are set for a container that was taken over."""
     folders: KeptFolders | None = None
 
 
@@ -311,9 +317,11 @@ class Remove:
 
 @dataclass(frozen=True, slots=True)
 class InspectVolumes:
-    """Find out which of `volumes` are empty, after recording the image's files in those that the Engine has
-    `created` for this container. `is_final`: the container has exited. Until then, the `followed` volumes get
-    its image's files again, which another task may have replaced.
+    """Find out which of `volumes` are empty.
+
+    First record the image's files in the volumes that the Engine has `created` for this container. `is_final`
+    means that the container has exited. While it has not, the `followed` volumes get the image's files again,
+    because another task may have replaced them.
     """
 
     key: str

@@ -70,7 +70,10 @@ class Mounts:
     api_targets: tuple[str, ...] = ()
     """The paths in the container whose bind mounts are redirected to that socket."""
     daemon_targets: tuple[str, ...] = ()
-    """The paths that bind the daemon's own socket. They get one that survives a restart of the daemon."""
+    """The paths in the container that bind the daemon's own socket.
+
+    They get a socket that survives a restart of the daemon.
+    """
     bundles: tuple[TaskBundle, ...] = ()
     mount_points: tuple[tuple[str, str], ...] = ()
     """Further paths that a bundle must have if they are within it, each with its bind source or ""."""

@@ -1,7 +1,8 @@
-"""The node's decisions about containers that join the namespaces of another task's.
+"""The node's decisions about containers that join the namespaces of another task's container.
 
-A sharer runs only within the life of its owner's process. It starts after that, and is stopped before it,
-because a VPN client that exits removes its routes and its firewall. The node needs no leader for either.
+The task that joins is the sharer, and the other is its owner. A sharer runs only while its owner's process
+does. It starts after the owner and is stopped before it, because a VPN client that exits removes its routes
+and its firewall. The node keeps this order without the leader.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,7 +18,7 @@ from swarmpy.plan.agent.tasks import lifecycle_hooks
 from swarmpy.plan.agent.tasks.model import Action, Container, LocalTask, Stop, WorkerState
 
 JOINED_LABEL = "io.swarmpy.joined-container"
-"""Label of a sharer's container: the ID of the owner's."""
+"""The label on a sharer's container that holds the ID of its owner's container."""
 _MODES = {NETWORK: "NetworkMode", PID: "PidMode", IPC: "IpcMode"}
 
 
@@ -54,8 +55,11 @@ def _runs_hooks(owner: LocalTask) -> bool:
 
 
 def _needs_health(task: AssignedTask, owner: AssignedTask) -> bool:
-    """An owner that can change its routes may be a VPN, whose health check tells that its tunnel is up. Any
-    other's check may need the sharer.
+    """Return whether a sharer must wait for its owner to be healthy.
+
+    It must if it declares that dependency, or joins the network of an owner that can change routes. Such an
+    owner may be a VPN, whose health check shows that its tunnel is up. Any other owner is not awaited,
+    because its health check may need the sharer.
     """
     if dependencies.from_labels(task.service_labels).get(owner.service_name.lower()) == dependencies.HEALTHY:
         return True
@@ -99,7 +103,10 @@ def must_leave(now: int, node_state: WorkerState, local: LocalTask, container: C
 
 
 def _has_ended(node_state: WorkerState, task_id: str) -> bool:
-    """The leader knows this too, so it gives the next sharer another task to join."""
+    """Return whether the owner's task has ended or been told to.
+
+    The leader knows of these cases too, so it gives the next sharer another task to join.
+    """
     task = node_state.tasks.get(task_id)
     if task is None:
         return node_state.complete
@@ -120,7 +127,7 @@ def _is_active_sharer(node_state: WorkerState, container: Container) -> bool:
         return False
     local = node_state.tasks.get(container.task_id)
     if local is not None and not _shared(local.assigned).owner:
-        return False  # its image has the label
+        return False  # the label comes from its image, so this is no sharer
     return container.alive or container.task_id in node_state.in_flight
 
 

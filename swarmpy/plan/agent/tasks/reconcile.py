@@ -78,7 +78,10 @@ MAX_ERROR_LENGTH = 1000
 MAX_HEALTH_OUTPUT = 200
 """Maximum characters of a failed health check's output in a task error."""
 MAX_REPAIRS = 3
-"""How often a task is prepared again. What is still missing after that was not just pruned."""
+"""The most times that a task is prepared again.
+
+If something is still missing after that, a prune was not the cause.
+"""
 
 
 def adopt(assigned: AssignedTask, existing: LocalTask | None) -> LocalTask:
@@ -110,8 +113,9 @@ def after_error(
 
     Until a container runs, `docker system prune` can remove it and its image, networks and volumes. That is
     not the task's failure, so it is prepared again from the pull and uses no restart attempt. A container
-    that conflicts with itself, because an earlier start was cut short or failed, is recreated once. So is one
-    that cannot be taken over. One that was taken over stays, since a new one may be refused alike.
+    that conflicts with itself, because an earlier start was cut short or failed, is recreated once. So is a
+    container that cannot be taken over. If a container that was taken over fails to start, it is kept and the
+    task fails, since the Engine may refuse a new container for the same reason.
     """
     if isinstance(action, TakeOver):
         return msgspec.structs.replace(local, unstartable_id=action.container_id)
@@ -222,7 +226,8 @@ def _plan_wanted(
 ) -> tuple[Action, ...]:
     violation = policy_violation(_device_request(local), node_state.devices)
     if local.engine_error or (violation and (container is None or container.state == "created")):
-        inherited = container if container and container.is_inherited else None  # the next task looks for it
+        # Report a container that was taken over, because the next task looks for it.
+        inherited = container if container and container.is_inherited else None
         return (_report_error(now, local, local.engine_error or violation, inherited),)
     if container is None:
         return _plan_missing(now, node_state, local)
@@ -247,7 +252,10 @@ def _plan_wanted(
 
 
 def _store_hostname(local: LocalTask, container: Container) -> StoreHostname | None:
-    """The name of a container that has run outranks a stored one, since the latest data is under it."""
+    """Return the action that stores a started container's hostname with its data, if that is still needed.
+
+    The hostname overrides a stored one, because the latest data was written under it.
+    """
     kept = local.assigned.kept_hostname
     if kept is None or kept.sources == local.hostname_sources or container.state == "created":
         return None
@@ -257,14 +265,20 @@ def _store_hostname(local: LocalTask, container: Container) -> StoreHostname | N
 
 
 def _kept_hostname(local: LocalTask, container: Container) -> str:
-    """Return the hostname to report, which is none if the spec or the container's ID tells it."""
+    """Return the hostname to report in the task's status.
+
+    Return "" if the spec sets the hostname, or if it is just the start of the container's ID.
+    """
     if container.id.startswith(container.hostname) or not is_engine_hostname(container.hostname):
         return ""
     return "" if template_view(local.assigned.template).container.hostname else container.hostname
 
 
 def _device_request(local: LocalTask) -> Request:
-    """Read the spec's labels, never the container's, which include those of its image."""
+    """Return the devices and privileges that the task's spec requests.
+
+    The container's labels are never read for this, because they include the labels of its image.
+    """
     return request_of(template_view(local.assigned.template).container.labels)
 
 
@@ -509,7 +523,10 @@ def _has_payloads(node_state: WorkerState, local: LocalTask) -> bool:
 
 
 def _has_volumes(node_state: WorkerState, local: LocalTask) -> bool:
-    """Return whether this node serves the task's replicated volumes. After a reboot it must be told to."""
+    """Return whether this node serves the task's replicated volumes.
+
+    After a reboot, the node serves them only once it is told to again.
+    """
     return node_state.served_volumes.issuperset(local.assigned.replicated_volumes)
 
 
@@ -573,8 +590,9 @@ def _plan_unstartable(now: int, local: LocalTask, container: Container, is_stale
 def _is_leaving(node_state: WorkerState, container: Container, local: LocalTask) -> bool:
     """Return whether the container is to be stopped, and may still write to a volume that `local` guards.
 
-    The leader does not know of all such containers: not of orphaned tasks, nor of those from after a restored
-    backup. For those of other services that it knows, its scheduler has decided whether a replica waits.
+    The leader does not know of all such containers: it misses those of orphaned tasks, and those created
+    after the backup that it was restored from. A replica does not wait here for a known task of another
+    service, because the scheduler has already decided that.
     """
     task = local.assigned
     if not any(name in container.written_volumes for name in task.exclusive_volumes):
@@ -640,7 +658,8 @@ def _plan_readiness(now: int, local: LocalTask, container: Container, warning: s
     if isinstance(ports, readiness.AwaitPorts):
         note = readiness.describe_wait(local.assigned, container)
         return (ports, *_report_starting(now, local, container, note))
-    checked = container.health in ("", "healthy") and container.state != "paused"  # it then has no health
+    # a paused container has no health
+    checked = container.health in ("", "healthy") and container.state != "paused"
     if not (checked and container.network_ready):
         note = f"its health check fails; {status_text.START_PERIOD_ADVICE}"
         reports = _report_starting(now, local, container, note if container.health == "unhealthy" else "")
