@@ -96,7 +96,7 @@ class _NetworkAllocator:
         return f"{requested}/{addressing.parse(subnet.subnet).prefixlen}"
 
     def allocate_with(self, named: tuple[str, ...]) -> tuple[str, ...] | None:
-        """Like `allocate`, but the `named` addresses, which are not checked, stand for their IP versions."""
+        """Like `allocate`, but use the `named` addresses for their IP versions. They are not checked."""
         if not named:
             return self.allocate()
         allocated = self.allocate(frozenset({4, 6}).difference(map(pools.ip_version, named)))

@@ -1,4 +1,4 @@
-"""Who has a fixed address, or a claim to it.
+"""Finds out what holds a fixed address, or has a claim to it.
 
 Successive tasks of a service are all allocated its address, because a lost node's task keeps its addresses
 for a day, and a replacement is prepared before its predecessor has stopped. The network table lists the
@@ -30,7 +30,10 @@ def claimed_by(service: Service, network_id: str) -> set[str]:
 
 
 def reserved(state: ClusterState, network: Network) -> set[str]:
-    """Return the addresses that are never chosen for anything else. Those of a rollback are among them."""
+    """Return the fixed addresses that the allocator must not give to anything else.
+
+    They include the addresses that a rollback would return to.
+    """
     found = fixed.reserved(network.view.labels)
     for service in state.services_with_fixed_addresses(network.id):
         found |= claimed_by(service, network.id)
@@ -56,7 +59,7 @@ def holder(state: ClusterState, network: Network, address: str, service_id: str)
 
 
 def obstacle(state: ClusterState, network: Network, address: str, service_id: str) -> str:
-    """Like `holder`, but another service's claim counts too, also while it has no task."""
+    """Like `holder`, but also count another service's claim to the address, even while it has no task."""
     for other in state.services_with_fixed_addresses(network.id):
         if other.id != service_id and address in claimed_by(other, network.id):
             return f"service {other.name}"
