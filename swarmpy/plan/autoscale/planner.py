@@ -84,7 +84,10 @@ def decide(
 
 
 def _choose(service: Service, policy: Policy, observations: tuple[Observation, ...]) -> tuple[int, str, str]:
-    """Return the count, state and reason. Up follows the lowest recent demand, and down the window's peak."""
+    """Return the replica count, state and reason.
+
+    Scaling up follows the lowest recent demand, and scaling down follows the peak demand in the window.
+    """
     replicas = service.view.replicas
     status = service.autoscale or AutoscaleStatus()
     if policy.clamp(replicas) != replicas:
@@ -105,17 +108,20 @@ def _choose(service: Service, policy: Policy, observations: tuple[Observation, .
 
 
 def _tasks_for(observation: Observation) -> int:
-    return math.ceil(round(observation.demand, 2))  # without a task for a rounding error
+    return math.ceil(round(observation.demand, 2))  # so that a rounding error adds no task
 
 
 def _covering(observations: tuple[Observation, ...], span: int) -> tuple[Observation, ...]:
-    """Return the fewest latest observations that reach back `span`, or none if all of them do not."""
+    """Return the shortest run of latest observations that covers `span`, or () if even all of them do not."""
     old = [index for index, item in enumerate(observations) if item.at <= observations[-1].at - span]
     return observations[old[-1] :] if old else ()
 
 
 def _missing_metrics(state: ClusterState, tasks: list[Task], usage: Usage) -> str:
-    """Return why the samples cannot be used, or "". A task that a healthy node left out has just ended."""
+    """Return why the samples cannot be used, or "".
+
+    A task without a sample on a healthy node is no obstacle, because that task has just ended.
+    """
     unsampled = [task for task in tasks if task.id not in usage.samples]
     failed = {task.node_id for task in unsampled} & usage.missing.keys()
     names = sorted(node.hostname for key in failed if (node := state.nodes.get(key)))
