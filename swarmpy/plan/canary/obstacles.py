@@ -36,8 +36,8 @@ def _single_writer_volumes(state: ClusterState, service: Service) -> set[str]:
     """Return the volumes that a canary must not write to beside the stable tasks.
 
     The affinity `preferred` counts as `required` here. It lets two writers overlap briefly in a start-first
-    update, but a canary would overlap them for hours. What several replicas have shared is left out, so that
-    the service can be scaled down.
+    update, but a canary would overlap them for hours. Volumes that several replicas have shared are left out,
+    so that the service can be scaled down.
     """
     if not service.view.task_template.container.mounts:
         return set()
@@ -50,7 +50,10 @@ def _single_writer_volumes(state: ClusterState, service: Service) -> set[str]:
 
 
 def check(state: ClusterState, old: Service | None, new: Service) -> None:
-    """Reject a spec with the label and an obstacle, unless `old` had both. Raises InvalidArgument."""
+    """Reject a spec that asks for canaries although it has an obstacle. Raises InvalidArgument.
+
+    The spec passes if `old` already had both the canary label and an obstacle.
+    """
     if not wants_canary(new.view) or not (reason := obstacle(state, new)):
         return
     if old is None or not wants_canary(old.view) or not obstacle(state, old):
@@ -61,7 +64,7 @@ def check(state: ClusterState, old: Service | None, new: Service) -> None:
 
 
 def canary_warnings(_state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
-    """Warn of what a canary cannot see without a route."""
+    """Warn that, without a route, a canary cannot be judged by errors or latency."""
     known = old is not None and wants_canary(old.requested.view) and not old.requested.view.routes
     if not wants_canary(new.view) or new.view.routes or known:
         return

@@ -38,8 +38,10 @@ def start_over(now: int, canary: Canary, reason: str) -> Canary:
 
 
 def superseded(now: int, old: Service) -> Canary | None:
-    """Return the record that remains after an update that does not keep the candidate. An abort is
-    forgotten, so that clients can take one that they see for the outcome of the latest update.
+    """Return the canary record that remains after an update that does not keep the candidate.
+
+    The record of an aborted canary is dropped. A client that sees an abort can therefore take it for the
+    outcome of the latest update.
     """
     if (canary := old.active_canary) is not None:
         return status.ended(now, canary, "replace", "a newer deployment replaced it")
@@ -87,7 +89,10 @@ def _beside(stable: Service, canary: Canary, new: Service) -> Service:
 
 
 def promoted(now: int, released: Service, canary: Canary, reason: str) -> Service:
-    """Finish a service whose spec has just become the candidate's."""
+    """Return the service with its canary recorded as promoted, and its update started.
+
+    The spec of `released` must already be the candidate's.
+    """
     started = UpdateStatus(state="updating", started_at=now, message="update in progress")
     canary = status.ended(now, canary, "promote", reason)
     return replace(released, spec_version=canary.spec_version, update=started, canary=canary)
