@@ -70,6 +70,7 @@ def with_spec(cluster: Cluster, spec: str) -> Cluster:
     labels = {**kept, **sent}
     if labels != sent:
         spec = compact_json({**json.loads(spec), "Labels": labels})
-    # The affinity is read from its label. Its field tells `adopt` how old the cluster is.
+    # The affinity is read from its label, so its field is left as it is. That field tells `adopt` how old the
+    # cluster is.
     chosen = {setting.field: setting.chosen(labels) for setting in SETTINGS if setting is not AFFINITY}
     return replace(cluster, spec=spec, **{name: value for name, value in chosen.items() if value is not None})

@@ -30,7 +30,8 @@ def plan(now: int, state: ClusterState) -> Plan:
         return Plan(wake_at=wake_at)
     opened = replace(cluster, feature_level=levels.FEATURE_LEVEL)
     cause = f"the upgrade to {levels.VERSION} is complete"
-    converted = (Put(item, cause) for item in state.choices if not item.version)  # the log lacks them
+    # Commit the choices that the migration derived, because the Raft log lacks them.
+    converted = (Put(item, cause) for item in state.choices if not item.version)
     return Plan((*converted, Put(opened, cause)))
 
 
@@ -46,5 +47,9 @@ def waiting_for(now: int, state: ClusterState) -> list[Node]:
 
 
 def _is_manager(node: Node) -> bool:
-    """An older manager could not read the Raft log after the gate has opened, however long it was down."""
+    """Return whether the node is, or is to become, a manager.
+
+    An older manager keeps the gate closed however long it is down, because it could not read the Raft log
+    after the gate has opened.
+    """
     return node.role is Role.MANAGER or node.view.role == "manager" or bool(node.manager_address)
