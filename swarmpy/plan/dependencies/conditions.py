@@ -62,7 +62,7 @@ def describe(name: str, condition: str) -> str:
 def unmet(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
     """Yield the name and condition of each dependency that holds the service back.
 
-    As in Compose, an optional one does so only until it has failed.
+    As in Compose, an optional dependency holds the service back only until that dependency has failed.
     """
     optional = service.requested.view.labels.get(dependencies.OPTIONAL_LABEL, "").split(",")
     for name, condition in _unmet(state, service):
@@ -73,7 +73,8 @@ def unmet(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
 
 def _unmet(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
     for name, declared in conditions_of(service).items():
-        # A sharer's node awaits the owner's health check. The owner's readiness may need the sharer.
+        # The owner of shared namespaces need only have started, because its readiness may need the sharer.
+        # The sharer's node waits for the owner's health check instead.
         condition = STARTED if is_owner(service, name) else declared
         other = state.service_named(name)
         if other is None or other.held or other.active_canary or _obstacle(service, other, condition):
@@ -96,7 +97,7 @@ def _has_only_stopping_workers(state: ClusterState, service: Service) -> bool:
 def _is_about_to_stop(state: ClusterState, service: Service) -> bool:
     """Return whether a required conversion of the service's volume is about to stop its tasks.
 
-    A migration or an update that began now would lose its database halfway, to a volume's conversion.
+    A migration or an update that began now would lose its database halfway, when the conversion stops it.
     """
     conversion = conversions.of_service(state.at, state, service)
     return conversion is not None and conversion.required and not conversion.has_obstacle
@@ -124,7 +125,9 @@ def waits(now: int, state: ClusterState, service: Service) -> list[Wait]:
 
 
 def awaits_promotion(now: int, state: ClusterState, service: Service) -> bool:
-    """Return whether the service's update goes on only after a command for its canary or a dependency's."""
+    """Return whether the service's update is waiting for a user to promote its canary, or a dependency's
+    canary.
+    """
     queue = [service]
     for current in queue:
         if needs_promotion(now, current):
@@ -186,14 +189,17 @@ def _count(state: ClusterState, service: Service, condition: str) -> tuple[int, 
 
 
 def _runs_without_health(task: Task) -> bool:
-    """A task that started while its image's check did not count may not have passed it."""
+    """Return whether a task runs although its health check fails or has not passed yet.
+
+    A task that started while its image's check was ignored may never have passed that check.
+    """
     status = task.status
     is_running = task.desired is status.state is TaskState.RUNNING
     return is_running and (status.unhealthy or status.image_check in ("pending", "failing"))
 
 
 def _has_started(task: Task) -> bool:
-    """As in Compose, the start includes the `post_start` hooks."""
+    """Return whether the task counts as started. As in Compose, its `post_start` hooks must have run."""
     if task.status.state is TaskState.STARTING:
         return POST_START not in task.view.container.labels
     return task.status.state is TaskState.RUNNING

@@ -69,8 +69,10 @@ def hold_update(now: int, state: ClusterState, old: Service, new: Service) -> Se
 
 
 def relabelled_spec(old: Service, new: Service) -> str:
-    """Return the released spec with the label changes of an update that leaves a held update's tasks as they
-    are. Return "" for any other update, and for a job that would run again.
+    """Return the released spec with the label changes of an update, if the update changes no tasks of the
+    held update.
+
+    Return "" for any other update, and for a job that would run again.
     """
     latest = old.requested
     if (

@@ -1,11 +1,11 @@
-"""Start order after a reboot: a slot's first task since then waits for what it needs to be healthy.
+"""Start order after a reboot: a slot's first task after the reboot waits for its dependencies to be healthy.
 
-Machines return in any order, and many programs connect to their database only once. The wait is stored on
-the task, whose node prepares it but is not told to start it. Its desired state cannot express that, because
-the task may date from before the reboot, when nothing spoke against its start.
+Machines return in any order, and many programs connect to their database only once. The wait is stored on the
+task, whose node prepares it but is not told to start it. The task's desired state cannot express the wait,
+because the task may date from before the reboot, when it was free to start.
 
-A crash, a failover or a new replica does not wait, since no machine has booted since its slot was last known
-to run.
+A task does not wait after a crash or a failover, or as a new replica, since no machine has booted since its
+slot was last known to run.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -63,7 +63,8 @@ def _waits(now: int, state: ClusterState, rebooted: Sequence[Node]) -> Iterator[
 def _deadline(state: ClusterState, slot: Slot, task: Task, rebooted: Sequence[Node]) -> int:
     """Return until when the task may wait, or 0 if its start follows no reboot.
 
-    Once it has a node, only that node's boots count as new ones: the node may have been told to start it.
+    Once the task has a node, a later reboot of any other node does not count, because its own node may
+    already have been told to start it.
     """
     since = _interrupted_at(state, slot, task)
     is_placed = task.status.state >= TaskState.ASSIGNED
@@ -79,7 +80,7 @@ def _deadline(state: ClusterState, slot: Slot, task: Task, rebooted: Sequence[No
 
 
 def _interrupted_at(state: ClusterState, slot: Slot, task: Task) -> int:
-    """Return the earliest time at which the slot is known to have lacked the task that `task` follows."""
+    """Return the earliest time since which the slot is known to have had no running task before `task`."""
     since = task.created_at
     for old in reversed(slot.tasks[: slot.tasks.index(task)]):
         if has_run(old):
@@ -91,7 +92,9 @@ def _interrupted_at(state: ClusterState, slot: Slot, task: Task) -> int:
 
 
 def _lost_at(node: Node | None, task: Task) -> int:
-    """Return when the task went down with its machine at the latest, or 0 if there is no sign of that."""
+    """Return the latest time at which the task can have gone down with its machine, or 0 if nothing suggests
+    that it did.
+    """
     if node is None:
         return 0
     if task.state_since - task.ran_for < node.rebooted_at:
@@ -118,9 +121,9 @@ def _reasons(state: ClusterState) -> dict[str, str]:
 
 
 def _held_back_by(state: ClusterState, dependency: Service) -> Iterator[Service]:
-    """Yield the services that await it as healthy, and those that merely start after one of them.
+    """Yield the services that wait for `dependency` to be healthy, and those that merely start after them.
 
-    An application that awaits only its migration thus waits for the migration's database.
+    So an application that waits only for its migration also waits for the migration's database.
     """
 
     def followers(service: Service) -> list[Service]:
@@ -132,7 +135,11 @@ def _held_back_by(state: ClusterState, dependency: Service) -> Iterator[Service]
 
 
 def _needs_healthy(service: Service, dependency: Service) -> bool:
-    """A sharer's node awaits the health check of the owner, whose readiness may need the sharer."""
+    """Return whether `service` waits for `dependency` to be healthy.
+
+    A sharer does not wait here for the owner of its namespaces, because the owner's readiness may need the
+    sharer. The sharer's node waits for the owner's health check instead.
+    """
     name = dependency.name.lower()
     return dependencies.from_labels(service.view.labels).get(name) == dependencies.HEALTHY and not is_owner(
         service, name
@@ -140,7 +147,10 @@ def _needs_healthy(service: Service, dependency: Service) -> bool:
 
 
 def _progress(state: ClusterState, service: Service) -> str:
-    """Say how the service is on its way back. Return "" if a task serves, or if waiting would not help."""
+    """Describe how far the service's return has got.
+
+    Return "" if one of its tasks serves, or if waiting would not help.
+    """
     tasks = (state.task_map_of(service.id) or {}).values()
     if any(task.is_healthy and _is_confirmed(state, task) for task in tasks):
         return ""
@@ -159,7 +169,7 @@ def _progress(state: ClusterState, service: Service) -> str:
 
 
 def _awaited_node(state: ClusterState, tasks: Iterable[Task]) -> Node | None:
-    """Return a node that is away and could run the service, preferably the one that did last."""
+    """Return a node that is away and could run the service, preferably the node that ran it last."""
     history = sorted(tasks, key=lambda task: (task.created_at, task.id), reverse=True)
     if not history:
         return None

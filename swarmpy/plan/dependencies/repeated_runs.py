@@ -1,6 +1,6 @@
 """The next run of an unchanged job waits for the one in progress, which may be halfway through a migration.
 
-Swarm stops that run, and so does an update that changes the job or forces it.
+Swarm would stop the run in progress. swarmpy does so only for an update that changes the job or is forced.
 """
 
 from swarmpy.model.labels.compose import is_from_compose

@@ -1,7 +1,7 @@
 """Start order without a condition: a first start or an update waits while a service in `start-after` starts.
 
-That includes one that is held itself, and one whose only task an update replaces. The order is a courtesy.
-Each wait has a deadline, and none is spent on a service that cannot start.
+A service counts as starting if it is held itself, or if an update is replacing its only task. The order is
+best effort: each wait has a deadline, and nothing waits for a service that cannot start.
 """
 
 from swarmpy.model.labels import cron, dependencies
@@ -18,14 +18,17 @@ from swarmpy.plan.orchestrator.update import PAUSED_STATES
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_WAIT = 600 * SECOND
-"""The limit for the whole wait, which includes the others' pulls."""
+"""The limit for the whole wait, which includes the time that the other services take to pull their images."""
 STALLED_WAIT = 30 * SECOND
 """How long to wait for a service that has no node, or in a first start for one that does not exist.
 
 Both are common for a moment during a deployment.
 """
 READY_WAIT = 60 * SECOND
-"""How long to wait for a started task to become healthy, which may need the service that waits for it."""
+"""How long to wait for a started task to become healthy.
+
+The wait is limited because the task's health check may need the waiting service.
+"""
 
 
 def deadlines(now: int, state: ClusterState, service: Service) -> dict[str, int]:
@@ -54,7 +57,7 @@ def _deadline(now: int, state: ClusterState, service: Service, other: Service, s
         return since + (STALLED_WAIT if worst == "stalled" else MAX_WAIT)
     follows = is_owner(service, other.name.lower()) and not service.view.is_job  # a job would be cut short
     if follows and other.name not in _awaited_lenders(service):
-        return 0  # its node keeps the order, and `other` may need this one's port
+        return 0  # The sharer's node keeps the start order, and `other` may need the sharer's port.
     if other.update is not None and other.update.state in PAUSED_STATES:
         return 0
     slots = service_slots(state, other)
@@ -66,7 +69,10 @@ def _deadline(now: int, state: ClusterState, service: Service, other: Service, s
 
 
 def _awaited_lenders(service: Service) -> list[str]:
-    """Return the services whose volumes a new service borrows, which are known only once those have run."""
+    """Return the services whose volumes a new service borrows.
+
+    It waits for them, because their volumes are known only once they have run.
+    """
     if not service.awaits_start:
         return []
     return list(parse_lenders(service.requested.view.task_template.container.labels))
@@ -84,7 +90,8 @@ def _keeps_serving(state: ClusterState, service: Service, task: Task, since: int
 def _slot_deadline(state: ClusterState, service: Service, slot: Slot, since: int) -> int:
     """Return until when a dependent service waits for this slot to start, or 0 if it does not.
 
-    As in Compose, a task that has started and then ended counts as started. So does one that could not start.
+    As in Compose, a task that has started and then ended counts as started. So does a task that could not
+    start.
     """
     task = slot.newest
     if not slot.live:
