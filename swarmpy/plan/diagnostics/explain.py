@@ -70,11 +70,12 @@ NOTES: tuple[Notes, ...] = (
     health_notes,
     choices.notes,
 )
-"""The core's own; see `Rules.notes`."""
+"""The core's sources of notes in an explanation. Features add theirs through `Rules.notes`."""
 
 
 def explain(state: ClusterState, reference: str, now: int = 0, rules: Rules | None = None) -> Explanation:
-    """Explain a service, task or node, given its full ID, name or unique ID prefix, or what a feature knows.
+    """Explain a service, task or node, given its full ID, name or unique ID prefix. If none matches, the
+    features' explainers are asked.
 
     `now` (ns) shows how long tasks have run, because the state's own time stands still in an idle cluster.
     Raises NotFound, or InvalidArgument if the reference is ambiguous.

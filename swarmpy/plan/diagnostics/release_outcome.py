@@ -145,7 +145,10 @@ def _has_left_release(
 
 
 def _cause(state: ClusterState, service: Service, failing: Failing | None) -> str:
-    """Return why the tasks of a failed update ended, as a suffix. After a rollback, none is `failing`."""
+    """Return why the tasks of a failed update ended, as a suffix.
+
+    After a rollback, `failing` is None, so the cause comes from the update's last failed task.
+    """
     if failing:
         return f"; {failing.cause}"
     last = max(update_failures(state, service), key=lambda task: task.state_since, default=None)
@@ -153,7 +156,9 @@ def _cause(state: ClusterState, service: Service, failing: Failing | None) -> st
 
 
 def _advice(state: ClusterState, service: Service) -> str:
-    """Return a suffix for a service that fails only its image's health check, or only exits with 0."""
+    """Return advice, as a suffix, for a service that fails only its image's health check, or whose tasks only
+    exit with code 0.
+    """
     for note in inherited_check_notes(state.at, state, service):
         return f"; {note}"
     failed = update_failures(state, service)
@@ -210,7 +215,8 @@ def _redirect_loop(state: ClusterState, release: Release, service: Service) -> s
 def _judge_conversion(now: int, state: ClusterState, release: Release, service: Service) -> Verdict | None:
     """Return the verdict that the conversion of a service's volume implies, or None.
 
-    A stalled conversion fails only the release that began it, since no other's rollback cancels it.
+    A stalled conversion fails only the release that began it, because rolling back any other release would
+    not cancel the conversion.
     """
     conversion = conversions.of_service(now, state, service)
     if conversion is None:
@@ -253,9 +259,10 @@ def _is_overdue(now: int, since: int, elapsed: int) -> bool:
 
 
 def _stalled_by_node(now: int, state: ClusterState, service: Service, elapsed: int) -> str:
-    """Return what a sick node has failed to do for the service, once the release has waited long enough.
+    """Describe what a sick node has failed to do for the service, once the release has waited long enough.
 
-    That is after PENDING_TIMEOUT, or after SICK_NODE_TIMEOUT in which it was stalled and no task started.
+    Long enough is PENDING_TIMEOUT. It is only SICK_NODE_TIMEOUT if the node was stalled for that long, and
+    none of the service's tasks started meanwhile.
     """
     timeout = limits.SICK_NODE_TIMEOUT * SECOND
     if elapsed < timeout:

@@ -1,4 +1,4 @@
-"""What is said about the tasks that have been left running although they are unhealthy or slow to start."""
+"""Messages about the tasks that have been left running although they are unhealthy or slow to start."""
 
 from collections.abc import Iterator
 
@@ -48,7 +48,10 @@ def hung_start(state: ClusterState, service: Service) -> str:
 
 
 def slow_start(state: ClusterState, service: Service) -> str:
-    """Say what a new image that has got more time is awaited for, and how to end that. Otherwise ""."""
+    """Describe a task of a new image that has been given more time to start, and how to stop it.
+
+    Return "" if there is none.
+    """
     for task in state.tasks_of(service.id):
         is_starting = task.status.state is TaskState.STARTING and task.desired is TaskState.RUNNING
         if is_starting and status_text.is_slow_start(task.status.message):
