@@ -1,8 +1,9 @@
 """Which answer to its readiness probe a routed task must give, going by what earlier tasks answered.
 
-Only a changed spec must pass, and only if the last version that served did, whatever failed in between. So a
-service that always answers with a server error still deploys, and any service returns after a reboot, even
-before its database does. A site that has broken since it passed can be changed too; see `old_tasks`.
+A task must pass the probe only if its spec is new and the last version that served passed it, whatever failed
+in between. So a service that always answers with a server error still deploys, and any service returns after
+a reboot, even before its database does. A site that has broken since it passed can be changed too; see
+`old_tasks`.
 """
 
 from swarmpy.model.lifecycle import TaskState
@@ -40,7 +41,8 @@ def expected_answers(state: ClusterState, service: Service, task: Task) -> tuple
 def _must_succeed(route: str, service: Service, task: Task, earlier: list[Task]) -> bool:
     """Return whether the task has a new spec, and the last version answered a health path with 2xx or 3xx.
 
-    This holds in a paused update too, or a restarted task would run and lower the demand on the next version.
+    This also holds in a paused update. Otherwise a restarted task of the failed version would run, and lower
+    the requirement for the next version.
     """
     is_unfinished = service.update is not None and service.update.state in (UPDATING, PAUSED)
     if not task.is_canary and not (is_unfinished and task.spec_version == service.spec_version):

@@ -78,7 +78,10 @@ def _with_authenticators(state: ClusterState, entry: ServiceEntry, routes: Seque
 
 
 def _cookie_key(state: ClusterState, service: Service) -> str:
-    """Return `ServiceEntry.cookie_key`. Unlike a hash in a Compose file, a clone's is not published."""
+    """Return `ServiceEntry.cookie_key`, which is a clone's password hash.
+
+    That hash is not published, unlike a hash in a Compose file.
+    """
     clone = state.clones.get(service.view.labels.get(NAMESPACE_LABEL, ""))
     return clone.basic_auth if clone and gate_is_open(state) else ""
 
