@@ -52,7 +52,7 @@ def targets(spec: ServiceSpec, policy: Policy) -> list[Target]:
 
 
 def with_replicas(service: Service, replicas: int) -> Service:
-    """Return the service with another replica count in its spec, and in a held one that autoscales."""
+    """Return the service with another replica count in its spec, and also in a held spec that autoscales."""
     if replicas == service.view.replicas:
         return service
     held = service.held

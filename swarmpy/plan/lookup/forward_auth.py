@@ -1,7 +1,8 @@
 """Finds the service that a route's `forward-auth` names.
 
-A name means the service of the route's own stack. Only if the stack has none does it mean the service with
-that full name, and then the stack needs a grant: the service's answers reach the route's visitors and tasks.
+A name means the service of the route's own stack. If the stack has no such service, the name is taken as the
+full name of another stack's service. The stack then needs a grant, because the service's answers reach the
+route's visitors and tasks.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -24,7 +25,8 @@ def own_name(stack: str, name: str, services: Iterable[str]) -> str:
 def authenticator(state: ClusterState, stack: str, name: str) -> Service | None:
     """Return the service that a URL's host names in a route of `stack`, which is "" outside any stack.
 
-    One that the proxies can reach comes first, so that no other service affects the ingress network's table.
+    A service that the proxies can reach is preferred, so that no other service affects the ingress network's
+    table.
     """
     if not stack:
         return state.service_named(name)
@@ -50,9 +52,10 @@ def _granted(state: ClusterState, stack: str, name: str) -> Service | None:
 def asked(
     state: ClusterState, stack: str, routes: Iterable[Route], services: Iterable[str]
 ) -> dict[str, str]:
-    """Return those of a stack's `services` that its `routes`, or the routes of another stack, ask.
+    """Return the stack's `services` that are the forward-auth service of one of its `routes`, or of another
+    stack's route.
 
-    Each name has the address of one such route.
+    The result maps each service's name to the address of one such route.
     """
     services = list(services)
     found = {}
@@ -85,7 +88,7 @@ def removal_warnings(state: ClusterState, removed: Service) -> Iterator[str]:
 
 
 def other_service(service: Service, route: Route) -> str:
-    """Return the advice for a route that is to ask another service."""
+    """Return the advice on how to give a route another forward-auth service."""
     command = (
         f"swarmpy service update --route-add '{route.address},forward-auth=URL HEADER...' {service.name}"
     )

@@ -23,7 +23,10 @@ def bypassed_owner(present: TaskTemplate, other: TaskTemplate) -> str:
 
 
 def _in_stack_of(service: Service | None, other: Service | None) -> Service | None:
-    """Return `other` if it is another service of the same stack. No other's namespaces are ever joined."""
+    """Return `other` if it is another service of the same stack.
+
+    A service never joins the namespaces of another stack's service.
+    """
     if service is None or other is None or other.id == service.id:
         return None
     return (
@@ -38,7 +41,10 @@ def owner_of(state: ClusterState, service: Service) -> Service | None:
 
 
 def owner_for(state: ClusterState, task: Task) -> Service | None:
-    """Return the service whose namespaces the task joins. It may have an earlier spec, or be a one-off."""
+    """Return the service whose namespaces the task joins.
+
+    The task's own template decides, because it may have an earlier spec or be a one-off task.
+    """
     name = shared_in(task.view).owner
     return _in_stack_of(state.services.get(task.source_id), state.service_named(name)) if name else None
 

@@ -1,8 +1,9 @@
-"""What a service needs, and whether a known fault explains its errors. Every automatic action asks here.
+"""Works out what a service depends on, and whether a known fault explains its errors.
 
-swarmpy does not see which services a task calls. It has declarations, which are the labels for Compose's
-`depends_on` and `links`, and it has guesses. A declaration outranks any number of guesses. A guess may steer
-traffic or excuse errors, but never holds a request or rolls anything back.
+Every automatic action consults this module. swarmpy does not see which services a task calls. It has
+declarations, which are the labels for Compose's `depends_on` and `links`, and it has guesses. A declaration
+outranks any number of guesses. A guess may steer traffic or cause errors to be discounted, but never holds a
+request or rolls anything back.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -18,9 +19,9 @@ from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_EXCUSE = 300 * SECOND
-"""The longest time for which a fault, or another service's new task, excuses errors."""
+"""The longest time for which errors are discounted because of a fault, or of another service's new task."""
 RECOVERY = 60 * SECOND
-"""How long errors are still excused after a fault, because a database then replays its log."""
+"""How long errors are still discounted after a fault has ended, because a database then replays its log."""
 ORDINARY_STOP = 15 * SECOND
 """The time in which a task with the default grace period leaves the load balancers and stops."""
 
@@ -42,7 +43,10 @@ def failing_dependency(state: ClusterState, service: Service) -> Service | None:
 
 
 def recovered_at(state: ClusterState, service: Service) -> int:
-    """Return since when each of those services has had a healthy task (cluster time, ns), or 0."""
+    """Return since when all services that `service` declares, directly or not, have had a healthy task.
+
+    The result is cluster time (ns), or 0.
+    """
     times = (
         min((task.health_changed_at for task in live if task.is_healthy), default=0)
         for _, live in _declared_tasks(state, service)
@@ -113,14 +117,20 @@ def _same_stack(service: Service, others: Iterable[Service]) -> list[Service]:
 
 
 def probably_uses(service: Service, other: Service) -> bool:
-    """Return whether `other` looks like its database: it has a volume, no route, and no need of `service`."""
+    """Return whether `other` looks like the database of `service`.
+
+    It does if it has a volume and no route, and does not declare a dependency on `service`.
+    """
     if other.view.routes or service.name.lower() in dependencies.required(other.view.labels):
         return False
     return any(mount.type == "volume" for mount in other.view.task_template.container.mounts)
 
 
 def needed(state: ClusterState, service: Service) -> list[Service]:
-    """Return the services on its networks that `service` declares or probably uses. Nobody calls a job."""
+    """Return the services on its networks that `service` declares or probably uses.
+
+    Jobs are left out, because no service calls a job.
+    """
     names = dependencies.required(service.view.labels)
     neighbours: set[str] = set()
     for network in service.view.task_template.networks:
@@ -174,14 +184,17 @@ def _hosts(state: ClusterState, service: Service) -> list[Node]:
 
 
 class FaultExcuse:
-    """Excuses one change's errors during an `explaining_fault` and RECOVERY, but for MAX_EXCUSE at most."""
+    """Decides whether a fault explains the errors of one change, so that they are discounted.
+
+    That holds during an `explaining_fault` and for RECOVERY afterwards, but for MAX_EXCUSE at most.
+    """
 
     def __init__(self) -> None:
         self._fault = ""
         self._first_seen = self._last_seen = 0
 
     def check(self, now: int, state: ClusterState, service: Service) -> str:
-        """Return the start of a sentence that excuses the errors that the service has now, or ""."""
+        """Return the start of a sentence that blames the service's current errors on a fault, or ""."""
         if fault := explaining_fault(state, service):
             self._fault = fault
             self._first_seen = self._first_seen or now
@@ -196,8 +209,8 @@ def neighbours_started_at(
 ) -> int:
     """Return when the other services of its stack, and those in its `--depends-on`, last had a task starting.
 
-    A job starts until it has completed. With a `release`, only tasks since then count, and the services that
-    it changes may take longer than MAX_EXCUSE.
+    A job's task counts as starting until it has completed. With a `release`, only tasks created since the
+    release began count, and the services that it changes may take longer than MAX_EXCUSE.
     """
     since = release.created_at if release else 0
     started_at = 0
@@ -228,7 +241,10 @@ def _neighbours(state: ClusterState, service: Service) -> Iterator[Service]:
 
 
 def _is_planned_start(state: ClusterState, task: Task) -> bool:
-    """Return False for a restart after a crash, or a service that keeps failing would excuse every update."""
+    """Return whether the task's start was planned, unlike a restart after a crash.
+
+    If such restarts counted, one service that keeps failing would have the errors of every update discounted.
+    """
     if task.desired > TaskState.RUNNING or task.one_off or task.not_before:
         return False
     replaced = state.tasks.get(task.replaces)
@@ -247,10 +263,11 @@ def _started_at(now: int, state: ClusterState, task: Task) -> int:
 
 
 def awaits_worker(state: ClusterState, task: Task, clients: Iterable[Service]) -> bool:
-    """Return whether the task waits for an old one that has a long grace period, and that no client misses.
+    """Return whether the task waits for an old task that has a long grace period, and that no client needs.
 
-    That is typically a queue's worker, which finishes its work. The `clients` may miss a task that they
-    declare, unless it never listened, and one that looks like a database.
+    The old task is typically a queue's worker, which is finishing its work. The `clients` may need a task of
+    a service that they declare, unless the task never listened. They may also need a task that looks like a
+    database.
     """
     if task.desired is not TaskState.READY or task.only_pulls:
         return False

@@ -10,7 +10,10 @@ from swarmpy.model.specs import TaskTemplate, endpoint_view
 from swarmpy.state.cluster_state import ClusterState
 
 RESTART_STEP = 1_000_000
-"""What a deployment adds to `ForceUpdate` to restart containers. The owner's restart adds 1, for new ones."""
+"""What a deployment adds to `ForceUpdate` to restart the existing containers.
+
+A restart that a user requests adds 1 instead, which gives new containers.
+"""
 
 
 def named_by(state: ClusterState, task: Task) -> list[Task]:
@@ -20,7 +23,9 @@ def named_by(state: ClusterState, task: Task) -> list[Task]:
 
 
 def is_trial(task: Task) -> bool:
-    """Return whether the task is to show if a new container does better than the slot's."""
+    """Return whether the task is a trial, which shows if a new container does better than the slot's
+    old one.
+    """
     return task.in_place is not None and task.in_place.is_trial
 
 
@@ -35,14 +40,20 @@ def with_same_spec(state: ClusterState, task: Task) -> list[Task]:
 
 
 def _is_same(old: Task, new: Task) -> bool:
-    """Return whether two tasks ask for the same container. The owner's restart changes the template too."""
+    """Return whether two tasks ask for the same container.
+
+    A restart that a user requests changes the template too, so it gets a new container.
+    """
     if endpoint_view(old.endpoint).is_outdated_by(endpoint_view(new.endpoint)):
         return False
     return old.template == new.template or _comparable(old.view) == _comparable(new.view)
 
 
 def _comparable(template: TaskTemplate) -> TaskTemplate:
-    """Leave out the placement, a deployment's restarts, and the order in which the cluster added mounts."""
+    """Return the template without what does not affect the container.
+
+    That is the placement, the restarts by deployments, and the order in which the cluster added mounts.
+    """
     mounts = tuple(sorted(template.container.mounts, key=attrgetter("target")))
     container = replace(template.container, mounts=mounts)
     forced = template.force_update % RESTART_STEP

@@ -56,7 +56,10 @@ def by_container(state: ClusterState, reference: str) -> Task | None:
 
 
 def _owner(state: ClusterState, task: Task) -> Task:
-    """Return the task that has this one's container now, which after a restart in place is a later one."""
+    """Return the task that now has the container of `task`.
+
+    After a restart in place, that is a later task.
+    """
     heirs = [
         other
         for other in state.tasks_of(task.service_id)
@@ -90,7 +93,8 @@ def _is_at(state: ClusterState, task: Task, suffix: str) -> bool:
 
 
 def _best(state: ClusterState, tasks: list[Task], subject: str) -> Task:
-    """Prefer a task that stays, then one that is ready, then the lowest slot.
+    """Return the best running task: prefer one that is not being stopped, then one that is ready, then the
+    lowest slot.
 
     A starting task is eligible, because one that never becomes healthy is the one to debug.
     """
