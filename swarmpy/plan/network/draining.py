@@ -24,11 +24,16 @@ balancing.
 REQUEST_TIMEOUT = 30.0
 """Seconds after the last acknowledgement for which requests through a route may delay the stop signal."""
 GAP_REQUEST_TIMEOUT = 15.0
-"""The same while the service has no other task. New requests are being held, by default for twice as long."""
+"""Like REQUEST_TIMEOUT, while the service has no other task.
+
+New requests are held meanwhile, by default for twice as long.
+"""
 TRANSFER_TIMEOUT = 600.0
-"""The same for uploads and downloads that make progress (see `transfers`)."""
+"""Like REQUEST_TIMEOUT, for uploads and downloads that make progress (see `transfers`)."""
 TRANSFER_CHECK_INTERVAL = 1.0
-"""Seconds between checks that nothing has begun to wait for a task that runs only for those."""
+"""Seconds between checks of a task that runs only for its transfers, to see whether something has begun to
+wait for it to stop.
+"""
 HOLD_SETUP_TIMEOUT = 5.0
 """Seconds for a task behind a route to report its listeners, and for all proxies to hold new requests."""
 WITHDRAWAL_RETRY_INTERVAL = 1.0

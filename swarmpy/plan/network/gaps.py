@@ -1,7 +1,9 @@
-"""Gaps behind a route: the time in which a service that a routed one requires has no task, by our own doing.
+"""Finds gaps behind a route, during which the route holds its requests.
 
-A gap is derived from the tasks, so it is the same whichever planner replaces them. Only a task that is still
-running when its replacement is created is asked for its listeners. A crash or a lost node is thus no gap.
+A gap is the time in which a service that a routed service requires has no task, because swarmpy itself is
+replacing that task. Gaps are derived from the tasks, so it does not matter which planner replaces them. A
+task is asked for its listeners only if it is still running when its replacement is created. A crash or a lost
+node therefore causes no gap.
 """
 
 from collections.abc import Iterable
@@ -36,7 +38,10 @@ NO_DUTIES = ListenerDuties()
 
 
 def successions(state: ClusterState, service: Service | None) -> list[Succession]:
-    """Return those of a service that is behind a route. Jobs and other services have none."""
+    """Return the succession in each slot of a service that is behind a route.
+
+    Jobs and other services have none.
+    """
     if service is None or service.view.is_job:
         return []
     if not (state.services_requiring(service.name) or owner_of(state, service)):
@@ -107,7 +112,8 @@ def gap_tasks(state: ClusterState, service_id: str) -> list[Task]:
 
 
 def interim_backends(state: ClusterState, tasks: Iterable[Task]) -> frozenset[str]:
-    """Return the IDs of those of `tasks` that are in their stack's load balancers only as a gap begins.
+    """Return the IDs of the `tasks` that remain in their stack's load balancers only because a gap is
+    beginning.
 
     The old task stays until it is withdrawn, because a request that began before the hold may still have to
     connect to it.

@@ -1,6 +1,7 @@
-"""Updates the ingress network's table for the services that changed. It has rows for every site.
+"""Updates the ingress network's table incrementally, for the services that changed.
 
-The result must always equal that of `build_table`, which is used whenever more than such rows may differ.
+The table has rows for every site. The result must always equal that of `build_table`, which is used whenever
+more than the changed services' rows may differ.
 """
 
 from operator import attrgetter
@@ -53,7 +54,9 @@ def update_table(
 
 
 def _claims(service: Service | None) -> object:
-    """Return what decides the service's published ports, its routes in effect, and who asks it."""
+    """Return the values that decide the service's published ports, its routes in effect, and which routes use
+    it for forward-auth.
+    """
     if service is None or not tables.uses_ingress(service):
         return None
     view = service.view
