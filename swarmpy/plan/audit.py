@@ -115,7 +115,10 @@ def describe_command(
 
 
 def describe_plan(before: ClusterState, changes: Iterable[Change]) -> list[AuditEntry]:
-    """Return the entries for changes that the planners made on their own. A service's says why."""
+    """Return the entries for changes that the planners made on their own.
+
+    An entry about a service includes the reason.
+    """
     entries = []
     for entry, change in _describe(before, changes, None):
         explained = (*_UPDATE_PHRASES.values(), *_RUN_PHRASES.values(), *_REBALANCE_PHRASES.values())
@@ -425,7 +428,10 @@ def _named_object(state: ClusterState, old: Any, new: Any) -> Iterator[AuditEntr
 
 
 def _service_spec(service: Service) -> ServiceSpec:
-    """Return the spec with its defaults. Clients send back those that they were shown, which is no change."""
+    """Return the service's spec with its defaults filled in.
+
+    Clients send back the defaults that they were shown, and that must not be logged as a change.
+    """
     spec = service_with_defaults(parse_spec(service.spec), service.shared_names)
     if service.view.mode.api_name == "replicated":
         spec["Mode"] = {"Replicated": {"Replicas": service.view.replicas}}

@@ -96,7 +96,10 @@ class CommandTable:
         return iter(self._declarations.values())
 
     def find(self, command: Command) -> Declaration[Any]:
-        """Return the command's declaration. One that has none is denied to users and refused to admins."""
+        """Return the command's declaration.
+
+        An undeclared command gets one that only admins may send, and that always refuses it.
+        """
         return self._declarations.get(type(command)) or Declaration(type(command), _refuse)
 
 

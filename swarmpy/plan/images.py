@@ -31,8 +31,10 @@ _IMAGE_ID = re.compile(r"(?:sha256:)?([0-9a-f]{12,64})(?::latest)?(?:@sha256:\1[
 
 @dataclass(frozen=True, slots=True, order=True)
 class Use:
-    """Why an image is needed: for a service's "spec", its "rollback", a "task" that has not ended, or a
-    "release" in its stack's history.
+    """Why an image is needed.
+
+    `reason` is "spec" for a service's spec, "rollback" for its previous spec, "task" for a task that has not
+    ended, or "release" for a release in its stack's history.
     """
 
     service: str
@@ -68,7 +70,7 @@ def stored_auth(
 
 
 def variants(image: Image) -> tuple[Variant, ...]:
-    """Return an image's variants. An image for one platform is its own."""
+    """Return an image's variants. An image for a single platform is its own only variant."""
     return image.variants or (Variant(platforms.join(image.os, image.architecture), image.id),)
 
 
@@ -139,7 +141,10 @@ def uses(state: ClusterState) -> dict[str, list[Use]]:
 
 
 def unused(state: ClusterState, candidates: Collection[str] | None = None) -> list[Image]:
-    """Return the images that a prune removes, of the IDs `candidates`. One that stays keeps its variants."""
+    """Return the images that a prune removes, among the IDs `candidates` if given.
+
+    An image that stays keeps its variants.
+    """
     needed = uses(state)
     kept = [
         image
@@ -158,7 +163,7 @@ def blob_sizes(images: Iterable[Image]) -> dict[str, int]:
 def may_fetch(state: ClusterState, node_id: str, image_id: str) -> bool:
     """Return whether the node has a task that runs the image and has not ended, or may be about to get one.
 
-    An adopted task does not count, because its spec is only the node's word.
+    An adopted task does not count, because its spec is only what the node reported.
     """
     if any(one.awaits_image(node_id, engine_tag(image_id)) for one in state.takeovers):
         return True
