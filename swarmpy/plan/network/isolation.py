@@ -1,4 +1,6 @@
-"""The setting that isolates the ingress network: only nodes open connections on it, and it has no names."""
+"""The setting that isolates the ingress network: only nodes open connections on it, and it has no DNS
+names.
+"""
 
 from swarmpy.state.cluster_state import ClusterState
 

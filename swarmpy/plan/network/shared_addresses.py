@@ -1,4 +1,6 @@
-"""Which task is reached at a fixed address, while several are allocated it."""
+"""Decides which task receives the traffic for a fixed address while several tasks are allocated that
+address.
+"""
 
 from collections.abc import Collection
 
@@ -11,10 +13,10 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def outranked(state: ClusterState, network: Network, tasks: Collection[Task]) -> set[str]:
-    """Return the IDs of the tasks that share an address with one that is to be reached at it instead.
+    """Return the IDs of the tasks that must yield their fixed address to another task.
 
-    A task keeps it while it runs on a reachable node, so that it can finish its requests. If two run, it
-    goes to the one that stays.
+    A task keeps the address while it runs on a reachable node, so that it can finish its requests. If two
+    tasks run, the address goes to the one that is not being stopped.
     """
     attachments = (one for task in tasks for one in task.networks if one.network_id == network.id)
     shared = {

@@ -216,7 +216,9 @@ def mtu_of(state: ClusterState, network: Network, nodes: list[Node]) -> int:
 def task_endpoints(
     state: ClusterState, network: Network, tasks: list[Task], mtu: int
 ) -> tuple[Endpoint, ...]:
-    """Return the endpoints of `tasks`, which are all that their services have on the network."""
+    """Return the endpoints of `tasks`, which must include every task that their services have on the
+    network.
+    """
     ipv6 = not network.view.ingress or mtu >= MIN_IPV6_MTU
     serving, canaries = _split_tasks(state, tasks)
     outranked: set[str] = set()
@@ -239,7 +241,8 @@ def task_endpoints(
                 target_ports.target_overrides(task.endpoint, service.ports) if service else ()
             )
         ready = task.id in serving or task.id in canaries
-        # All tasks may have the same configured hostname, by which clients would then reach the canary.
+        # Do not publish a canary's configured hostname. All tasks may have that name, so clients would reach
+        # the canary by it.
         unnamed = task.is_canary and task.id not in serving and task.view.container.hostname
         hostname = "" if unnamed or task.one_off else _task_hostname(state, task, node)
         if network.view.ingress and "." in hostname:  # every stack could resolve it
@@ -269,7 +272,9 @@ def task_endpoints(
 
 
 def _has_private_hostname(state: ClusterState, task: Task, hostname: str) -> bool:
-    """Return whether the name came with the task's data, so that admission has not seen it."""
+    """Return whether the hostname was stored with the task's data, which means that admission has not checked
+    it.
+    """
     if not hostname or hostname != task.status.hostname:
         return False
     return hostname != derive_hostname(task.service_name, task.slot_key) and gate_is_open(state)
@@ -281,8 +286,10 @@ def _avoided_tasks(nodes: list[Node], tasks: list[Task]) -> tuple[str, ...]:
 
 
 def _task_hostname(state: ClusterState, task: Task, node: Node) -> str:
-    """Return the hostname of the task's container. One that its spec does not set is published only
-    once the task is running, in the same update that adds it to load balancing.
+    """Return the hostname of the task's container.
+
+    A hostname that the spec does not set is published only once the task is running, in the same update that
+    adds it to load balancing.
     """
     hostname = task.view.container.hostname
     if not hostname:
@@ -338,7 +345,7 @@ def _standalone_endpoints(state: ClusterState, network: Network) -> Iterable[End
 def _split_tasks(state: ClusterState, tasks: list[Task]) -> tuple[frozenset[str], frozenset[str]]:
     """Return the IDs of the endpoints that are `serving`, and of those that are a `canary`.
 
-    A canary stands in for a stable version that has no ready task, unless its share is 0.
+    A canary serves in place of a stable version that has no ready task, unless the canary's share is 0.
     """
     shares = {}
     for task in tasks:
@@ -404,7 +411,7 @@ def _without_standby(tasks: list[Task]) -> list[Task]:
 
 
 def service_entries(state: ClusterState, network: Network, ids: Iterable[str]) -> tuple[ServiceEntry, ...]:
-    """Return the entries of those of the services that exist."""
+    """Return the entries of the services with these IDs, skipping services that do not exist."""
     entries: list[ServiceEntry] = []
     for service_id in sorted(ids):
         service = state.services.get(service_id)
