@@ -7,7 +7,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.status import is_reachable, is_shutting_down
 
 REMEDY = "repair the node"
-"""Switching it off is not advised, because its containers may still serve from plain volumes."""
+"""The advice is not to switch the node off, because its containers may still serve from plain volumes."""
 
 
 def is_sick(node: Node | None) -> bool:
@@ -18,7 +18,9 @@ def is_sick(node: Node | None) -> bool:
 
 
 def problem_since(now: int, node: Node, reported: str) -> int:
-    """Return since when the node has had some problem without a break, once it has reported this one."""
+    """Return since when the node has had any problem without a break, given the problem that it has just
+    `reported`.
+    """
     if not reported:
         return 0
     if node.description.problem:

@@ -88,8 +88,10 @@ def is_draining(node: Node) -> bool:
 
 
 def is_rebooting(node: Node | None) -> bool:
-    """Return whether tasks wait for the node whatever their affinity. A label that was left behind does not
-    apply to a failure after its time.
+    """Return whether the node is away for a planned reboot, so that tasks wait for it whatever their
+    affinity.
+
+    A reboot label that was left behind does not cover a failure after the label's deadline.
     """
     planned = planned_reboot(node)
     return bool(node and planned and (is_emptying(node) or node.status.since < planned.until))
