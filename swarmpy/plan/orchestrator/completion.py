@@ -1,4 +1,4 @@
-"""Which exits with 0 end a service's work, instead of being its failure.
+"""Decides whether a task's exit with code 0 completes its service's work, or counts as a failure.
 
 Compose restarts no service without `restart`, and Swarm restarts every one. For a service with the label
 `may-complete`, its behaviour decides: a task has completed if it exits with 0 by itself
@@ -37,7 +37,10 @@ def is_watched(service: Service | None) -> bool:
 
 
 def decided(state: ClusterState, task: Task) -> Task:
-    """Return a task whose own exit has just been reported with whether that completes it."""
+    """Return the task with `may_complete` set, if it has just been reported to have exited by itself.
+
+    The exit completes the task only if the service is watched and none of its tasks has ever listened.
+    """
     if not task.status.is_own_exit:
         return task
     is_server = any(one.status.has_listened for one in (task, *state.tasks_of(task.service_id)))
@@ -60,14 +63,17 @@ def record_servers(
 
 
 def has_completed(task: Task) -> bool:
-    """Return whether the task is not restarted, although its restart policy says so."""
+    """Return whether the task has completed, so that it is not restarted even if its restart policy asks for
+    that.
+    """
     return task.may_complete and task.status.is_own_exit and task.status.state is TaskState.COMPLETE
 
 
 def is_expected_exit(service: Service, task: Task) -> bool:
-    """Return whether the task's end is no failure of an update.
+    """Return whether the task's exit with code 0 is expected, so that it does not fail an update.
 
-    As in Swarm, it is one for a service with replicas, routes or update settings of its own.
+    Unless the task `has_completed`, the exit does fail the update of a service with several replicas, routes
+    or update settings of its own, as in Swarm.
     """
     if task.status.state is not TaskState.COMPLETE:
         return False

@@ -104,8 +104,9 @@ def _is_update(state: ClusterState, service: Service, old: Task, new: Task) -> b
 
 
 def is_held_by_volume(state: ClusterState, service: Service, task: Task) -> bool:
-    """Return whether a displaced task stays until a node can take its volume: for its routes' sake, or
-    because the volume's switchover will stop it.
+    """Return whether a displaced task keeps running until a node can take its volume.
+
+    It does so to keep its routes served, or because the volume's switchover will stop it.
     """
     if replicas.served_beside(state, task):
         return True
@@ -123,9 +124,11 @@ def has_run_out_of_attempts(slot: Slot) -> bool:
 
 
 def _outlasts(service: Service, replacement: Task) -> bool:
-    """Return whether the old task stays although `replacement` has failed or timed out. Without routes, it is
-    enough that the replacement got a container: it may be unable to run beside the old task. An unhealthy
-    task stays for as long as its replacement is no better.
+    """Return whether the old task keeps running although `replacement` has failed or timed out.
+
+    In a service without routes, the old task is stopped once the replacement has got a container, because the
+    replacement may be unable to run beside it. An unhealthy task keeps running for as long as its replacement
+    is no better.
     """
     if replacement.health is not None and replacement.health.restarts:
         return True
@@ -144,8 +147,10 @@ def _may_begin(tick: int, state: ClusterState, service: Service, slot: Slot) -> 
 
 
 def _has_volume_move(state: ClusterState, task: Task) -> bool:
-    """Return whether a volume of the task has a move. A user's move that has failed counts for as long as it
-    is on record, because the drain's own begins only after that.
+    """Return whether a volume of the task has a move.
+
+    A user's move that has failed counts for as long as it is on record, because the drain's own move begins
+    only after that.
     """
     volumes = (volume for volume in state.moving_volumes() if volume.node_id == task.node_id)
     return any(mounts_volume(state, task, volume) for volume in volumes)

@@ -35,14 +35,14 @@ from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_START = MAX_START_SECONDS * SECOND
-"""The start allowance of a volume's only writer, and the limit of any other."""
+"""How long a volume's only writer may take to become healthy, and the upper limit for any other task."""
 RESTART_WAIT = 120 * SECOND
 """How long a task must be unhealthy before it is stopped although nothing serves in its place."""
 WORKING_SITE_WAIT = 600 * SECOND
-"""The same for a service's last task, while the site in front of it still serves its visitors."""
+"""Like RESTART_WAIT, for a service's last task while the site in front of it still serves its visitors."""
 MAX_BACKOFF = 3600 * SECOND
 DEFAULT_INTERVAL = 30 * SECOND
-"""Docker's. It is also assumed for a check that only the image defines."""
+"""Docker's default health check interval. It is also assumed for a check that only the image defines."""
 REPORT_DELAY = 2 * SECOND
 
 
@@ -61,10 +61,11 @@ def is_left_to_leader(state: ClusterState, service: Service | None, task: Task) 
 
 
 def may_migrate(state: ClusterState, service: Service | None, task: Task) -> bool:
-    """Return whether the task runs a registry's image that is new to the data of which it is the only writer.
+    """Return whether the task may be migrating its data, so that its node gives it more time to start.
 
-    Its node then gives its start more time. The author of a built image knows its migrations, and would
-    rather learn at once that a release is broken.
+    That applies to a task that runs a new image from a registry, and is the only writer of its data. A built
+    image gets no more time: its author knows its migrations, and would rather learn at once that a release is
+    broken.
     """
     if service is None or service.update is None or service.update.state not in (UPDATING, PAUSED):
         return False
@@ -78,7 +79,9 @@ def may_migrate(state: ClusterState, service: Service | None, task: Task) -> boo
 
 
 def migrates_with_dependencies(state: ClusterState, task: Task) -> bool:
-    """Return whether the task is starting, may migrate, and may have another service do that work."""
+    """Return whether the task is starting and may be migrating its data, possibly inside a service that it
+    depends on.
+    """
     if task.status.state is not TaskState.STARTING or task.desired is not TaskState.RUNNING:
         return False
     service = state.services.get(task.service_id)
@@ -109,7 +112,7 @@ def with_traffic(state: ClusterState, running: Sequence[Task]) -> Sequence[Task]
 
 
 def plan(now: int, state: ClusterState) -> Plan:
-    """Stop or replace the unhealthy tasks that are due, and take back what is no longer needed."""
+    """Stop or replace the unhealthy tasks that are due, and cancel the repairs that are no longer needed."""
     changes: list[Change] = []
     wake_times: list[int] = []
     for service_id in sorted({task.service_id for task in state.unhealthy_tasks()}):
@@ -162,13 +165,18 @@ class Replicas:
 
     @property
     def are_most_failing(self) -> bool:
-        """Whether more slots fail their check than pass it. One that is restarted for it still fails."""
+        """Whether more slots fail their check than pass it.
+
+        A slot whose task is being restarted for its health counts as failing.
+        """
         passing = {task.slot_key for task in self._healthy}
         failing = {task.slot_key for task in self._live if task.health is not None} - passing
         return len(failing) > len(passing)
 
     def withdrawals(self) -> Iterator[Put]:
-        """Take back the actions against tasks that have recovered, and evictions that delay an update."""
+        """Cancel the actions against tasks that have recovered, and the evictions that would delay an
+        update.
+        """
         for task in self._live:
             health = task.health
             if health is None or not health.action or task.status.state > TaskState.RUNNING:
@@ -207,7 +215,10 @@ class Replicas:
         yield from self._replace(list(filter(self._would_be_restarted, replicas)))
 
     def _retry_start(self, task: Task) -> Iterator[Repair]:
-        """Stop a task that has not become healthy. Its time begins again when a dependency recovers."""
+        """Stop a task that has not become healthy in time.
+
+        Its start allowance begins again when a dependency recovers.
+        """
         if self.failing_dependency:
             return
         health = _record(task)
@@ -229,13 +240,18 @@ class Replicas:
         return Repair(task, due, replace(_record(task), action="stop"), reason)
 
     def _restart_writer(self, writers: list[Task]) -> Iterator[Repair]:
-        """Restart one at a time, and none that is itself the result of such a restart."""
+        """Restart one of the unhealthy tasks that are their volume's only writer.
+
+        They are restarted one at a time, and a task that is itself the result of such a restart is left
+        alone.
+        """
         untried = [task for task in writers if not _record(task).restarts]
         if untried:
             task = min(untried, key=lambda one: (one.health_changed_at, one.id))
             since = max(task.health_changed_at, needs.recovered_at(self._state, self._service))
             wait = RESTART_WAIT
-            if needs.has_unhealthy_neighbour(self._state, self._service):  # its check may ask that one
+            # its health check may depend on that neighbour
+            if needs.has_unhealthy_neighbour(self._state, self._service):
                 wait = self._last_task_wait()
             reason = f"it has failed its health check for {wait // SECOND} s"
             yield Repair(task, since + wait, _counted(task, "stop"), reason)

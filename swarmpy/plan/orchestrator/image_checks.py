@@ -1,4 +1,4 @@
-"""Whether a health check counts that only a task's image declares.
+"""Decides whether a health check counts if only the task's image declares it.
 
 A worker that runs in its web server's image inherits that `HEALTHCHECK`, and can never pass it. Compose shows
 it as unhealthy and leaves it at that. So for a service from a Compose file, such a check counts only once one
@@ -36,7 +36,11 @@ def duty(state: ClusterState, service: Service | None, task: Task) -> ImageCheck
 
 
 def _awaits_first_pass(state: ClusterState, service: Service, task: Task) -> bool:
-    """Any service of a stack qualifies, because its next deployment may be from a Compose file."""
+    """Return whether the task relies on its image's health check, and no task of its service has passed that
+    yet.
+
+    Any service of a stack qualifies, because its next deployment may be from a Compose file.
+    """
     labels = service.view.labels
     if service.has_passed_image_check or not (NAMESPACE_LABEL in labels or is_from_compose(labels)):
         return False
@@ -63,7 +67,8 @@ def _is_relied_on(state: ClusterState, service: Service) -> bool:
 def first_to_pass(state: ClusterState, task: Task, status: TaskStatus) -> Service | None:
     """Return the task's service if this report is the first proof that one of its tasks has passed.
 
-    A task that ran and fell ill before its node was asked to report has passed too, or it would not have run.
+    A task that ran and became unhealthy before its node was asked to report has passed too, or it would never
+    have counted as running.
     """
     if not status.image_check:
         return None

@@ -19,8 +19,10 @@ from swarmpy.plan.lookup.predecessors import is_trial, named_by, with_same_spec
 from swarmpy.state.cluster_state import ClusterState
 
 TRIALS = (5, 10, 20, 40, 80)
-"""The numbers of short runs that a trial follows, as it does each multiple of the last. They grow because a
-trial also succeeds if an outside cause happens to end just before it.
+"""The counts of consecutive short runs after which a trial task gets a new container.
+
+Further trials follow at each multiple of the last count. The intervals grow because a trial also succeeds if
+an outside cause happens to end just before it.
 """
 STABLE_RUN = 60 * SECOND
 
@@ -60,14 +62,20 @@ def _was_stable(task: Task) -> bool:
 
 
 def _is_futile_trial(state: ClusterState, task: Task) -> bool:
-    """Return whether the task was a trial that neither lasted, nor completed where the old one had failed."""
+    """Return whether the task was a trial that did no better than the old container.
+
+    A trial does better if it runs for STABLE_RUN, or completes where the old container had failed.
+    """
     if not is_trial(task) or _was_stable(task) or not (holders := with_same_spec(state, task)):
         return False
     return task.status.state is not TaskState.COMPLETE or holders[-1].status.state is TaskState.COMPLETE
 
 
 def _possible_holders(newest_first: list[Task]) -> tuple[str, ...]:
-    """Return the last task that has reported a container, and before it the later ones that still may."""
+    """Return the IDs of the tasks that may hold the slot's container, newest first.
+
+    These are the last task that has reported a container, and the later tasks that may yet report one.
+    """
     found: list[str] = []
     for task in newest_first:
         if task.status.container_id:
@@ -83,7 +91,8 @@ def _count_exits(state: ClusterState, service: Service, old: Task, is_futile: bo
     has_new_container = bool(status.container_id) and status.reuse is None and not is_futile
     earlier = 0 if old.in_place is None or has_new_container or _was_stable(old) else old.in_place.exits
     if status.state is TaskState.COMPLETE and (is_futile or not earlier):
-        return 0  # a program that ends each run in good order, however short, leaves nothing in its own way
+        # A program that exits cleanly, however short its runs, leaves no files that block its next start.
+        return 0
     if status.state not in SELF_TERMINATED:
         return max(earlier, 1)
     if is_futile:
@@ -91,12 +100,17 @@ def _count_exits(state: ClusterState, service: Service, old: Task, is_futile: bo
     if needs.failing_dependency(state, service):
         return max(earlier, 1)
     if earlier and old.is_stopped_as_unhealthy and not old.ran_for:
-        return _next_trial(earlier)  # each further attempt would be given twice as long
+        # Go straight to a trial, because each further attempt would get twice as long to become healthy.
+        return _next_trial(earlier)
     return earlier + 1
 
 
 def awaited_tasks(newest: Task) -> tuple[str, ...]:
-    """Return the IDs of the tasks that must stay, since a node removes a container with its task."""
+    """Return the IDs of the tasks that the reaper must keep because `newest` or a later task may reuse their
+    container.
+
+    A node removes a container together with its task.
+    """
     if newest.in_place is None or (newest.status.container_id and not newest.in_place.is_trial):
         return ()
     return newest.in_place.predecessors

@@ -47,7 +47,9 @@ def check_node(now: int, state: ClusterState, node: Node) -> Plan:
 
 
 def expire_findings(now: int, _state: ClusterState, node: Node) -> Plan:
-    """End the traffic to a down node whose host stays silent, and forget losses that have not recurred."""
+    """End the traffic to a down node whose host answers no probes, and forget losses that have not
+    recurred.
+    """
     liveness = node.liveness
     deadlines: list[int] = []
     if liveness.may_serve and not liveness.host_answers:
@@ -83,7 +85,7 @@ def _mark_down(now: int, node: Node, timeout: int) -> Put:
     previous = "suspect" if node.status.state == NodeState.DISCONNECTED else "unknown"
     liveness = msgspec.structs.replace(node.liveness, may_serve=True)
     was_expected = node.status.grace_until >= node.status.since + timeout or is_rebooting(node)
-    has_connected = bool(node.description.os)  # a slow join is no loss
+    has_connected = bool(node.description.os)  # a node that never connected is slow to join, not lost
     if has_connected and not was_expected:
         liveness = msgspec.structs.replace(liveness, losses=liveness.losses + 1, lost_at=now)
     return Put(

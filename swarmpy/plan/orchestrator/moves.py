@@ -113,7 +113,10 @@ def prepares_first(service: Service, live: Sequence[Task]) -> bool:
 
 
 def is_bounded(service: Service) -> bool:
-    """Return whether the user has set a move timeout. A task then stops after it, whatever is to follow."""
+    """Return whether the user has set a move timeout.
+
+    A displaced task is then stopped after that timeout, whether or not its replacement runs.
+    """
     return TIMEOUT_LABEL in service.view.labels
 
 
@@ -153,8 +156,11 @@ def with_working_spec(service: Service, task: Task, displaced: Task | None) -> T
 
 
 def has_outlived_update(service: Service, task: Task) -> bool:
-    """Return whether the service's update is paused, or has given up on a routed task within its failure
-    ratio. That task would never leave its node, because it waits for a replacement that stays up.
+    """Return whether the task is left over from an update that did not replace it.
+
+    That is so if the service's update is paused, or has given up on a routed task within its failure ratio.
+    Given the service's current spec, the task's replacement would fail, and the task would never leave its
+    node.
     """
     state = service.update.state if service.update else ""
     if state.endswith("completed") and service.view.routes:

@@ -16,7 +16,11 @@ def is_sharer(service: Service | None) -> bool:
 
 
 def gather(state: ClusterState, sharer: Service) -> Plan:
-    """Evict the owner's task for a sharer's that has no node. The other sharers then follow it."""
+    """Evict the owner's task if a sharer's task cannot run on its node, and another node suits the whole
+    group.
+
+    The other sharers then follow the owner.
+    """
     live = (task for task in state.tasks_of(sharer.id) if task.desired <= TaskState.RUNNING)
     if not any(task.status.state < TaskState.ASSIGNED and not task.only_pulls for task in live):
         return EMPTY_PLAN

@@ -1,4 +1,4 @@
-"""The probe of a routed service's old tasks, for which an update waits before it creates its first task.
+"""Probes a routed service's old tasks before an update. The update waits for this before it creates a task.
 
 A site can break without a change, as through a plugin. An error that it gives already is not held against the
 new version. The result is stored on a task, because clients must know a service's version to update it.
@@ -32,7 +32,10 @@ def _is_of_update(task: Task, started_at: int) -> bool:
 
 
 def _is_accepted(service: Service, task: Task) -> bool:
-    """Return whether an old task's errors excuse the new version's. Those of a failed update do not."""
+    """Return whether an old task's errors are also tolerated in the new version.
+
+    The errors of a failed update's tasks are not.
+    """
     if service.restart_version == service.spec_version:  # a restart keeps the earlier target of a rollback
         return task.spec_version != service.spec_version
     return task.spec_version == service.previous_spec_version

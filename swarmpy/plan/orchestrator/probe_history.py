@@ -35,9 +35,11 @@ def last_to_pass(route: str, tasks: Sequence[Task]) -> Task | None:
 
 
 def reference_tasks(service: Service, tasks: Sequence[Task]) -> set[str]:
-    """Return the IDs of the tasks that updates are judged against: the last to pass for each route and, until
-    an update has completed, the previous version's last, whose requests are its baseline, and the one
-    that has the probe before the update.
+    """Return the IDs of the tasks that updates are judged against.
+
+    These are the last task to pass each route's probe. Until an update has completed, they also include the
+    previous version's last task to pass, whose requests are the update's baseline, and the task that stores
+    the probe from before the update.
     """
     groups = [tasks]
     probed: list[Task] = []

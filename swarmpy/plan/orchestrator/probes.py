@@ -16,9 +16,15 @@ from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
 PROBED_TASKS = 2
-"""The better answer counts, so that one failing replica does not stand for the site."""
+"""How many tasks are probed.
+
+The better answer counts, so that one failing replica does not stand for the site.
+"""
 MAX_PROVEN_ROUTES = 100
-"""These are probed at once. Of more routes, the first of each backend stands for the others."""
+"""The most routes that are probed at once.
+
+If there are more, the first route of each backend stands for the others.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +82,9 @@ def describe_status(route: Route, status: int) -> str:
 
 
 def looping_route(state: ClusterState, service: Service, since: int = 0) -> Route | None:
-    """Return a route that each task from `since` on has only ever redirected to itself."""
+    """Return a route for which every running task created since `since` has only answered with a redirect to
+    itself.
+    """
 
     def statuses(route: Route) -> Iterator[int]:
         for task in state.tasks_of(service.id):

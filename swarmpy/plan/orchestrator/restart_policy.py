@@ -20,9 +20,9 @@ MAX_COUNTED_ATTEMPTS = 1000
 SCHEDULED_ATTEMPTS = 3
 """MaxAttempts of a scheduled job that sets none. A run that retried forever would block all later ones."""
 MEMORY_BACKOFF = (0, 0, 15 * SECOND, 30 * SECOND, 60 * SECOND, 120 * SECOND)
-"""The least restart delay, by the number of consecutive kills by the memory guard."""
+"""The minimum restart delay, by the number of consecutive kills by the memory guard."""
 MEMORY_BACKOFF_RESET = 600 * SECOND
-"""A task that has run this long starts the count again."""
+"""When a task has run for this long, the count of kills by the memory guard starts again."""
 
 
 def max_attempts(task: Task) -> int:
@@ -57,16 +57,19 @@ def may_restart(slot: Slot, task: Task) -> bool:
 
 
 def follows_owner(task: Task) -> bool:
-    """Return whether a task was stopped only so that its successor joins the next task of another service.
+    """Return whether a sharer's task was stopped only so that its successor can join its owner's next task.
 
-    That is no restart, unless it interrupted a job's work.
+    That does not count as a restart, unless it interrupted a job's work.
     """
     has_left = task.status.state is TaskState.SHUTDOWN and task.status.message == MESSAGE_LEFT_NAMESPACES
     return has_left and not (task.job and task.status.container_id)
 
 
 def memory_backoff(slot: Slot, task: Task) -> int:
-    """Return the least delay (ns) before `task` is replaced. Each attempt empties its node's page cache."""
+    """Return the minimum delay (ns) before `task` is replaced after kills by the memory guard.
+
+    The delay grows because each attempt empties its node's page cache.
+    """
     kills = 0
     for earlier in reversed(slot.version_run(task)):
         if not guard_kill(earlier.status.err):

@@ -1,12 +1,13 @@
 """Resumption of tasks that nothing has replaced by the time their node returns.
 
 The tasks of a down node are shut down in the cluster state, so their replacements are scheduled and their
-services count as unavailable. A running one is also labelled as resumable, and its node is not told to stop
-it. It loses the label for good once anything else takes its place or its data. If it still has the label when
-the node returns, its pending replacement is deleted and it is desired to run again. An update or a drain that
-came in the meantime then replaces it like any other task.
+services count as unavailable. A running task is also labelled as resumable, and its node is not told to stop
+it. The task loses the label for good once anything else takes its place or its data. If it still has the
+label when the node returns, its pending replacement is deleted and it is desired to run again. An update or a
+drain that came in the meantime then replaces it like any other task.
 
-A replacement takes its place as soon as it has a node, or, if the service depends on the task, once it runs.
+A replacement takes the task's place as soon as the replacement has a node. If the service has no other task
+that serves, that may be only once the replacement runs (see `_serves_until_replaced`).
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -37,7 +38,9 @@ Candidates = Iterable[tuple[Task, Slot]]
 
 
 def retire_resumably(now: int, state: ClusterState, slot: Slot, task: Task) -> Task:
-    """Like `retire`, but label the task that served the slot when its node fell silent."""
+    """Like `retire`, but label the task as resumable if it served the slot when its node became
+    unresponsive.
+    """
     retired = retire(task, now)
     node = state.nodes.get(task.node_id)
     running = [one for one in slot.live if one.desired is one.status.state is TaskState.RUNNING]
@@ -54,8 +57,10 @@ def is_unsupervised(state: ClusterState, task: Task) -> bool:
 
 
 def may_stay(state: ClusterState, task: Task) -> bool:
-    """Return whether replacing the task is only a repair, which a pause withholds: it still runs, no command
-    sends it away, and no failover needs a successor.
+    """Return whether the task may stay on its unresponsive node while repairs are paused.
+
+    That holds if replacing it would be only a repair: the task still runs, no command sends it away, and no
+    failover needs a successor.
     """
     if not is_unsupervised(state, task) or task.job or not task.slot:
         return False
@@ -92,8 +97,10 @@ def _withdraw(state: ClusterState, replacement: Task, cause: str) -> Change:
 
 
 def _serves_until_replaced(state: ClusterState, task: Task) -> bool:
-    """Return whether the task stays while its replacement starts: it probably still serves, no other task of
-    its service does, and the two would not write to the same files or have the same address.
+    """Return whether the task stays while its replacement starts.
+
+    It does if it probably still serves, no other task of its service does, and the two would neither write to
+    the same files nor have the same address.
     """
     node = state.nodes.get(task.node_id)
     if task.job or not task.slot or not (lacks_only_daemon(node) or is_reachable(node)):
@@ -107,7 +114,7 @@ def _serves_until_replaced(state: ClusterState, task: Task) -> bool:
 def give_up_replaced(
     state: ClusterState, slot_of: Callable[[Task], Slot | None], scheduled: Iterable[Change]
 ) -> Iterator[Change]:
-    """Give up the tasks in whose slots another gets a node by the scheduler's changes."""
+    """Give up resuming each task whose replacement gets a node in the `scheduled` changes."""
     for change in scheduled:
         task = change.item if isinstance(change, Put) else None
         if isinstance(task, Task) and task.status.state is TaskState.ASSIGNED and (slot := slot_of(task)):
@@ -129,7 +136,8 @@ def _node_obstacle(state: ClusterState, task: Task) -> str:
     node = state.nodes.get(task.node_id)
     if node is None or is_shutting_down(node) or not (is_reachable(node) or is_unresponsive(node)):
         return "its node has left or shut down"
-    if (task.job or not task.slot) and not _is_welcome(task, node):  # any other waits for its turn to move
+    # Any other task is resumed, and then waits for its turn to move.
+    if (task.job or not task.slot) and not _is_welcome(task, node):
         return "its node is drained, or no longer meets the constraints"
     if task.labels[RESUMABLE_LABEL] not in ("", node.description.boot_id):  # "" is an unknown boot
         return "its node has rebooted"

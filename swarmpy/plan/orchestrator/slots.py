@@ -194,7 +194,11 @@ def new_task(
 
 
 def _inherited_health(service: Service, old: Task | None) -> TaskHealth | None:
-    """Pass on the record of a task that was stopped as unhealthy or never ran. The reaper may delete it."""
+    """Return the health record that a new task inherits from an `old` one that was stopped as unhealthy or
+    never ran.
+
+    The record is copied because the reaper may delete the old task.
+    """
     if old is None or old.health is None or old.spec_version != service.spec_version:
         return None
     if not (old.ran_for or old.status.state is TaskState.RUNNING):

@@ -48,8 +48,9 @@ def unplaced_slots(service: Service | None, slot_index: SlotIndex) -> list[Slot]
 
 
 def fall_back(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:
-    """Stop the old task of each slot that nothing else blocks. The new task is created again, as one that
-    waits for the old one to stop.
+    """Fall back to stop-first in each slot whose new task is blocked only by its old task.
+
+    The old task is stopped, and the new task is created again, as one that waits for that stop.
     """
     changes: list[Change] = []
     tick = now - now % SECOND
@@ -95,10 +96,11 @@ def enforce_order(now: int, state: ClusterState, service: Service, slot_index: S
 
 
 def end_overlaps(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:
-    """Stop the older task of each slot whose tasks would write to a single-writer volume at once, whatever
-    has put them there. The newer one waits for it to exit.
+    """Stop the older task of each slot whose tasks would write to a single-writer volume at the same time.
 
-    The same goes for a task that holds sharers which the newer one may need in order to become ready.
+    It does not matter which planner created the overlap. The newer task waits for the older to exit. The
+    older task is also stopped if other services share its namespaces, because the newer task may need those
+    sharers to become ready.
     """
     changes: list[Change] = []
     for slot_key in sorted(slot_index.changing):

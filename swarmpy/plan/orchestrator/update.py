@@ -33,14 +33,17 @@ PAUSED_STATES = frozenset({update_failures.PAUSED, update_failures.ROLLBACK_PAUS
 MESSAGE_UPDATING = "update in progress"
 MESSAGE_COMPLETED = {UPDATING: "update completed", ROLLBACK_STARTED: "rollback completed"}
 BASELINE_WAIT = 20 * SECOND
-"""The longest time for which an update waits until its stack's routes have been probed without it."""
+"""The longest time for which an update waits for the baseline: the probes of its stack's routes before the
+update.
+"""
 
 
 def begin_update(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:
     """Start the update status before a restart, a hold or a drain can replace the outdated tasks.
 
     Their replacements have the new spec, so the update would otherwise find nothing to do, and take no
-    failure action. A return to a snapshot replaces the tasks of its halted services without an update.
+    failure action. A return to a snapshot replaces the tasks of the services that it has stopped, without an
+    update.
     """
     is_begun = service.update is not None and service.update.state not in (COMPLETED, ROLLBACK_COMPLETED)
     if is_begun or service.halted_by or slot_index.versions.keys() <= {service.spec_version}:
@@ -118,7 +121,9 @@ def reconcile_update(
 
 
 def _awaits_probes_until(now: int, state: ClusterState, service: Service) -> int:
-    """Return until when the update waits for the leader to see how the routes do without it, or 0."""
+    """Return until when the update waits for the leader to probe the routes before any task is replaced, or
+    0.
+    """
     release = judged_with(state, service)
     if release and release.awaits_baselines and now < release.applied_at + BASELINE_WAIT:
         return release.applied_at + BASELINE_WAIT
@@ -153,7 +158,8 @@ def _finish_slots(
     for slot_key in sorted(index.replaced):
         old, successor = index.replaced[slot_key]
         ends = {task.id: standby_until(service, config, task, successor) for task in old}
-        is_new = all(task.spec_version != successor.spec_version for task in old)  # and not merely moved
+        # The successor has another version, as opposed to being a moved task.
+        is_new = all(task.spec_version != successor.spec_version for task in old)
         if has_failed and is_new and max(ends.values()) > now:
             changes.append(Put(retire(successor, now), "its update has failed, and the old task still runs"))
             continue

@@ -51,7 +51,7 @@ def failure_action(state: ClusterState, service: Service) -> str:
 
 
 def returns_with_checkpoint(service: Service) -> bool:
-    """Return whether a failed update is rolled back if its checkpoint is restored, and only then."""
+    """Return whether a failed update is rolled back only together with a restore of its checkpoint."""
     return checkpoints.is_changing_major_version(service) and not service.view.sets_failure_action
 
 
@@ -122,7 +122,11 @@ def fail_update(
 
 
 def _may_be_undone(checkpoint: Checkpoint, service: Service) -> bool:
-    """Return whether no access to the new version is known, and a rollback leads to the copy's image."""
+    """Return whether the checkpoint may be restored automatically.
+
+    That requires that no access to the new version is known, and that a rollback leads to the checkpoint's
+    image.
+    """
     is_unexposed = checkpoint.phase == "trial" and not checkpoint.reason
     return is_unexposed and checkpoints.image_of(service.previous_spec) == checkpoint.image
 
@@ -130,9 +134,9 @@ def _may_be_undone(checkpoint: Checkpoint, service: Service) -> bool:
 def downgrade_note(state: ClusterState, service: Service, spec: str, returned: Collection[str] = ()) -> str:
     """Say why no rollback may give the service the earlier `spec`, or return "".
 
-    None starts a known database's older major version on data that a newer one has run on, unless that data
-    goes back too: with a checkpoint, or as one of the volumes and folders `returned`. A person who knows
-    better names the image in an update.
+    A rollback never starts a known database's older major version on data that a newer version has run on,
+    unless the data is restored too: from a checkpoint, or as one of the volumes and folders `returned`. A
+    user who knows better can name the image in an update.
     """
     image = checkpoints.image_of(spec)
     change = _upgrade(image, service.view.task_template.container.image)
@@ -167,7 +171,11 @@ def data_advice(state: ClusterState, service: Service) -> str:
 
 
 def rollback_command(state: ClusterState, service: Service) -> str:
-    """Return the command that undoes the service's last update. A stack's would undo only a later release."""
+    """Return the command that undoes the service's last update.
+
+    If a later release has not changed the service, `stack rollback` would undo only that release, so the
+    command is `service rollback`.
+    """
     stack = service.view.labels.get(NAMESPACE_LABEL)
     latest = _latest_release(state, service)
     if stack and (latest is None or service.name in latest.changed):
@@ -178,7 +186,7 @@ def rollback_command(state: ClusterState, service: Service) -> str:
 def return_advice(state: ClusterState, service: Service) -> str:
     """Return a clause with the command that undoes the service's failed release with its data, or "".
 
-    There is none after another failed release, whose damage the snapshot may have.
+    There is no such command if an earlier release failed too, because the snapshot may contain its damage.
     """
     latest = _latest_release(state, service)
     if latest is None or latest.data or service.name not in latest.changed or not repositories(state):
@@ -214,9 +222,10 @@ def migration_note(source: str, command: str) -> str:
 
 
 def foreign_data(state: ClusterState, service: Service) -> str:
-    """Return a volume or bind mount that only this service writes to, unless its stack builds its image.
+    """Describe a volume or bind mount that only this service writes to, or return "".
 
-    A known database also counts if another service, such as its backup, could write there.
+    A job, or a service whose image its stack builds, has none. A known database's mount counts even if
+    another service, such as its backup, could write there.
     """
     if BUILT_LABEL in service.view.labels or service.view.is_job:
         return ""
@@ -242,7 +251,8 @@ def _is_database(service: Service) -> bool:
 def _shared_sources(state: ClusterState, service: Service) -> frozenset[str]:
     """Return the service's shared volumes, and the mounts that a routed service in front writes to as well.
 
-    If the stack builds its image, it is enough that the routed one reads them: static files and uploads.
+    If the stack builds the service's image, a mount counts even if the routed service only reads it, as with
+    static files and uploads.
     """
     if service.view.routes or _is_database(service):
         return service.jointly_written
@@ -283,7 +293,8 @@ def _migrated_mount(state: ClusterState, service: Service) -> str:
             continue
         if names := exclusive_volumes(state, service, task) - shared:
             return f"volume {min(names)}"
-        # The affinity of an upgraded cluster protects no volume, and none protects a bind mount.
+        # Also check the spec: an upgraded cluster's affinity protects no volume, and no affinity protects a
+        # bind mount.
         if service.view.may_write_alone(shared) and has_one_replica(service):
             return _describe_mount(service.view.private_mounts(shared)[0])
         if not service.view.routes:
@@ -349,7 +360,9 @@ def _roll_back(now: int, state: ClusterState, service: Service, message: str) ->
 
 
 def note_rollback(now: int, state: ClusterState, service: Service) -> Service:
-    """Record a rollback if held services wait for this one: the version that they await is gone."""
+    """Record the time of a rollback if held services wait for this service, because the version that they
+    await is gone.
+    """
     name = service.name.lower()
     awaited = any(
         name in dependencies.from_labels(one.requested.view.labels) for one in state.held_services()

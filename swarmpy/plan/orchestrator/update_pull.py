@@ -32,7 +32,10 @@ from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
 _NO_PROGRAM = "/dev/null"
-"""A pull task's command. The Engine creates no container without one, and could not start this one."""
+"""The command of a pull task.
+
+The Engine creates no container without a command, and could never start this one.
+"""
 
 
 class PullTasks:
@@ -75,8 +78,11 @@ class PullTasks:
         return bool(capacity.estimate(self._state, new, 1, self._state.nodes, lambda _: False).count)
 
     def _would_move(self, new: Task, old: Task) -> bool:
-        """Return whether to let the scheduler choose, because a node has fewer tasks than `old` leaves.
-        It sees only what the pull task needs, so a task that needs more stays where it is known to fit.
+        """Return whether the scheduler should choose the new task's node, because another node has fewer
+        tasks than the node of `old` will.
+
+        The scheduler sees only what the pull task needs. A task that needs more, such as reservations or
+        ports, therefore stays on the node where it is known to fit.
         """
         needs = task_requirements(new)
         if partners(self._state, self._service):
@@ -106,8 +112,10 @@ def pulling_slots(slot_index: SlotIndex) -> list[Slot]:
 
 
 def withdraw_pulls(service: Service, slot_index: SlotIndex) -> Plan:
-    """Delete the pull tasks of a start-first service that are older than its last change, which may have been
-    that of the order. The update creates those again that it still needs.
+    """Delete the pull tasks of a start-first service that are older than the service's last change.
+
+    That change may have switched the update order. The update creates the pull tasks again that it still
+    needs.
     """
     pulls = (slot.live[-1] for slot in pulling_slots(slot_index) if len(slot.live) > 1)
     stale = (pull for pull in pulls if pull.created_at < service.updated_at)
