@@ -259,7 +259,7 @@ class PlannerCache:
             # The history that the reaper keeps depends on both.
             history_affected = spec_changed or before.update != after.update
             self._mark_dirty(key, cached, tuple(cached.slot_index.unwanted) if history_affected else ())
-            if spec_changed:  # another affinity may end their wait
+            if spec_changed:  # another affinity may end the wait of its prepared tasks
                 self._mark_dirty(key, cached, tuple(cached.slot_index.preparing))
             if spec_changed or (before.update is not None and after.update is None):
                 cached.slot_index.update_pending = None
