@@ -37,7 +37,7 @@ PROBLEMS: tuple[Source, ...] = (
     volumes.unmounted_databases,
     pauses.pause_problems,
 )
-"""The core's own; see `Rules.problems`."""
+"""The core's sources of problems. Features add theirs through `Rules.problems`."""
 
 
 def find_problems(facts: Facts, rules: Rules, *, superseded: bool = False) -> list[Problem]:

@@ -185,7 +185,10 @@ def scarce_addresses(facts: Facts) -> Iterator[Problem]:
 
 
 def _address_needs(state: ClusterState, network: Network) -> Iterator[tuple[int, str]]:
-    """Yield how many more addresses each event takes. A lost task keeps its own for a day."""
+    """Yield how many more addresses each release, and the loss of each node, would need.
+
+    A lost task keeps its address for a day.
+    """
     tasks = [
         one for one in (state.task_map_in(network.id) or {}).values() if one.desired == TaskState.RUNNING
     ]

@@ -165,7 +165,8 @@ def assess(now: int, state: ClusterState, service: Service) -> ServiceHealth:
     live = [task for task in tasks if task.desired <= TaskState.RUNNING]
     finished = 0 if counts.converged else count_finished_slots(state, service)
     is_short = mode_of(service).rolling and counts.running + finished < counts.total
-    # Its own limits apply. A problem that began earlier would keep the slow start from being notified.
+    # A task that may be migrating has its own time limits, so it is not reported as stopped. A problem that
+    # began earlier would keep the slow start from being notified.
     is_migrating = any(
         task.status.state is TaskState.STARTING and may_migrate(state, service, task) for task in live
     )
@@ -203,7 +204,10 @@ def _is_job_of_undone_release(state: ClusterState, service: Service) -> bool:
 
 
 def _volume_wait(state: ClusterState, service: Service, task: Task) -> str:
-    """Return the task's wait for its data, if that needs a person. A prepared task has no error for it."""
+    """Describe the task's wait for its data if a person must end it, or return "".
+
+    A prepared task has no error that describes its wait, so the reason is derived here.
+    """
     if is_blocked(task):
         return task.status.err
     wait = for_remote_writer(state, service, task) if task.desired is TaskState.READY else None
@@ -278,13 +282,19 @@ def service_problems(facts: Facts) -> Iterator[Problem]:
 
 
 def with_outage(state: ClusterState, problem: Problem, services: Iterable[Service | None]) -> Problem:
-    """Add the first of the services' outages. Its command is then the only fix."""
+    """Add the first outage among the services' routes to the problem.
+
+    The outage's advice replaces the problem's fix.
+    """
     outage = next(filter(None, (outage_of(state, service) for service in services)), None)
     return replace(problem, outage=outage.summary, fix=outage.advice) if outage else problem
 
 
 def job_problems(facts: Facts) -> Iterator[Problem]:
-    """Yield the scheduled jobs whose last run failed, until a run succeeds, and those that a run holds up."""
+    """Yield the scheduled jobs whose last run failed, and those whose run in progress blocks the later runs.
+
+    A failure remains a problem until a run succeeds.
+    """
     for service in facts.state.indexes["service", "scheduled"].get("", {}).values():
         last = runs.find(service, runs.SUCCEEDED, runs.FAILED)
         if hung := runs.hung_run(facts.now, service):

@@ -1,4 +1,4 @@
-"""Services whose tasks ask more of their read-only Docker socket than it gives."""
+"""Reports the services whose tasks make calls that their read-only Docker socket refuses."""
 
 from collections.abc import Iterator
 

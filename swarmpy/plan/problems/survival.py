@@ -25,7 +25,10 @@ from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_PLANS = 20
-"""Plans for each loss. One plan places up to 1,000 tasks, and two or three are usual."""
+"""The most plans that are run for each simulated loss.
+
+One plan places up to 1,000 tasks, and two or three plans are usual.
+"""
 _LABELS = {
     ProblemReason.LOSES_QUORUM: "Would lose quorum",
     ProblemReason.LOSES_DATA: "Would start without its data",
@@ -111,7 +114,10 @@ def _problem(damage: _Damage, where: str, severity: Severity) -> Problem:
 
 
 class _Simulation:
-    """Plans one loss after another. They share a planner, which then looks only at what differs."""
+    """Simulates one loss of nodes after another.
+
+    The simulations share a planner, which then examines only what differs.
+    """
 
     def __init__(self, facts: Facts, use: MemoryUse = _UNMEASURED) -> None:
         self._use = use
@@ -161,7 +167,7 @@ class _Simulation:
         return _Damage(None, "critical", ProblemReason.LOSES_QUORUM, "", detail, fix)
 
     def _settle(self, state: ClusterState) -> Generator[None, None, ClusterState]:
-        """Commit plans until there is none. Surveys are taken to find no volume that is not known."""
+        """Commit plans until nothing changes. Volume surveys are assumed to find no unknown volume."""
         for _ in range(MAX_PLANS):
             changes = (yield from self._planner.plan_steps(self._facts.now, state)).changes or tuple(
                 Put(replace(task, volumes_surveyed=True))
@@ -182,7 +188,9 @@ def _serves(state: ClusterState, task: Task) -> bool:
 
 
 def _moves(state: ClusterState, lost: list[Task]) -> Iterator[tuple[Task, str]]:
-    """Yield those of a service's lost tasks whose replacement has yet to start, each with that one's node."""
+    """Yield each of a service's lost tasks whose replacement has yet to start, with the replacement's node
+    ID.
+    """
     slots = {task.slot_key: task for task in lost}
     for task in (state.task_map_of(lost[0].service_id) or {}).values():
         if task.slot_key in slots and task.status.state < TaskState.RUNNING and _serves(state, task):

@@ -76,7 +76,9 @@ def failing_moves(facts: Facts) -> Iterator[Problem]:
 
 
 def foreign_writers(facts: Facts) -> Iterator[Problem]:
-    """Yield a problem for each service with a task that writes beside a container that is no task."""
+    """Yield a problem for each service whose task writes to the same data as a container that is not
+    a task.
+    """
     state = facts.state
     if not any(node.description.foreign_writers for node in state.nodes.rows.values()):
         return
@@ -89,7 +91,10 @@ def foreign_writers(facts: Facts) -> Iterator[Problem]:
 
 
 def unmounted_databases(facts: Facts) -> Iterator[Problem]:
-    """Yield a note for each service that keeps a database in its container. It may be only a cache."""
+    """Yield a note for each service that keeps a database in its container.
+
+    It is only a note, because the database may be a cache.
+    """
     for service in facts.state.services:
         for detail, fix in unmounted.findings(facts.state, service):
             problem = of_service("volume-none", service, "Data outside a volume", detail, fix)
