@@ -22,7 +22,10 @@ MAX_MOVES = 2000
 
 @dataclass(slots=True)
 class ServicePlan:
-    """The plan for one service. `skipped` is why all of it stays; `staying` has that reason by slot."""
+    """The plan for one service.
+
+    `skipped` says why none of its tasks moves, and `staying` says by slot why a single task does not.
+    """
 
     service: Service
     skipped: str = ""
