@@ -58,10 +58,11 @@ def has_changed_other_data(state: ClusterState, stack: str, number: int, names: 
 
 
 def unrepaired_failure(state: ClusterState, stack: str, before: int | None = None) -> Release | None:
-    """Return the first of the last releases that ran new code and failed, and that a snapshot undoes.
+    """Return the first release in the stack's latest series of releases that ran new code and failed.
 
-    The snapshots before the others may have its damage. A return to a snapshot ends the series. A rollback of
-    code repairs nothing, so it does not.
+    Only a release that a snapshot can undo is returned. The snapshots before the later releases of the series
+    may contain its damage. A return to a snapshot ends the series. A rollback of code does not, because it
+    repairs no data.
     """
     first = None
     for item in reversed(history.releases_of(state, stack)):

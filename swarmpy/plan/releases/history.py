@@ -16,7 +16,9 @@ from swarmpy.state.cluster_state import ClusterState
 
 GROUPING_WINDOW, UNKNOWN_PROCESS_WINDOW = 30 * SECOND, 5 * SECOND
 """One process's changes to different services form one release if they follow each other this closely.
-`docker stack deploy` sends a request for each service. A process in another PID namespace is unknown.
+
+`docker stack deploy` sends a request for each service. The shorter window applies if the process is unknown,
+as one in another PID namespace is.
 """
 
 
@@ -65,7 +67,10 @@ def baseline(state: ClusterState, release: Release) -> Release | None:
 
 
 def first_number(state: ClusterState, stack: str) -> int:
-    """Return the number of a stack's first release. It follows the last of a removed stack of that name."""
+    """Return the number of a stack's first release.
+
+    If a stack of that name was removed, the numbers continue from its last release.
+    """
     return (state.cluster.last_releases.get(stack, 0) if state.cluster else 0) + 1
 
 
@@ -151,7 +156,8 @@ def is_pushed(state: ClusterState, release: Release) -> bool:
 def lineage(state: ClusterState, stack: str, *, past_deployments: bool = False) -> Iterator[Release]:
     """Yield the releases that the stack's specs result from, newest first, back to a deployment.
 
-    Those that a rollback has undone are left out. It ends early at a rollback whose target has expired.
+    Releases that a rollback has undone are left out. The sequence ends early at a rollback whose target has
+    expired.
     """
     restored = 0
     for item in reversed(releases_of(state, stack)):
@@ -202,7 +208,9 @@ def spec_ids(release: Release) -> tuple[str, ...]:
 
 
 def drop(state: ClusterState, stack: str, dropped: list[Release], unused: set[str]) -> Iterator[Delete]:
-    """Delete releases, and those of their specs and of `unused` that no other release has."""
+    """Delete the `dropped` releases, and each spec of theirs or in `unused` that no remaining release
+    needs.
+    """
     gone = {item.id for item in dropped}
     needed = {key for item in releases_of(state, stack) if item.id not in gone for key in spec_ids(item)}
     yield from (Delete("release", key, "release expired") for key in sorted(gone))
