@@ -120,7 +120,7 @@ def of_stack(state: ClusterState, stack: str, manifest: Manifest) -> Entries:
     used = [one for one in manifest.volumes if any(user.service in services for user in one.users)]
     last = max(used, key=lambda one: one.taken_at, default=None)
     names = {name for name, _ in present} | {one.name for one in used}
-    found = {}
+    found: dict[Key, SavedVolume] = {}
     for entry in sorted((one for one in manifest.volumes if one.name in names), key=_precedence):
         if is_path(entry.name) and (entry not in used or entry.taken_at < began_at):
             continue
