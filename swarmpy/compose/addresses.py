@@ -18,7 +18,7 @@ def options(attachment: Section) -> dict[str, str]:
 def network_labels(project: Project, network: str) -> dict[str, str]:
     """Return the label that keeps a new network's fixed addresses free until their services are created.
 
-    That may be in a later deployment, as for a service behind a profile.
+    A service may be created only in a later deployment, as when it is behind a profile.
     """
     services = (*project.model["services"].values(), *project.inactive)
     attachments = (service.get("networks", {}).get(network) for service in services)
@@ -27,7 +27,9 @@ def network_labels(project: Project, network: str) -> dict[str, str]:
 
 
 def check(project: Project) -> None:
-    """Note a problem for each address on a LAN, where the nodes' Engines assign them."""
+    """Note a problem for each fixed address on a macvlan or ipvlan network, because each node's Engine
+    assigns the addresses there.
+    """
     for error in _refusals(project.model):
         project.problems.add(error)
 

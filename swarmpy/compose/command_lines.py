@@ -1,7 +1,7 @@
 """Commands that are written as one string, split into words as Compose does it or as Docker does.
 
-Neither runs a shell. Compose drops everything from an unquoted `;`, `&`, `|`, `<` or `>`, which is an error
-here. Docker takes those for text, and `#` for the start of a comment.
+Neither runs a shell. Compose drops everything from an unquoted `;`, `&`, `|`, `<` or `>` on, so swarmpy
+reports such a command as an error. Docker treats those characters as text, and `#` as the start of a comment.
 """
 
 import re
@@ -22,7 +22,7 @@ _NOT_CLOSED = "a quote, backslash or `$(` is not closed; close it, or write the 
 
 
 class CommandLine(list[str]):
-    """The words of a string in Compose's reading. With a `problem`, there are none.
+    """The words of a command string, split as Compose splits it. If `problem` is set, the list is empty.
 
     The problem is reported only if the command is deployed, and not if another file replaces it.
     """
@@ -38,7 +38,7 @@ class CommandLine(list[str]):
             self.problem = str(error)
 
     def as_docker(self) -> list[str] | None:
-        """Return the words in Docker's reading, or None if it has none."""
+        """Return the words as Docker splits them, or None if Docker cannot parse the string."""
         try:
             return split_as_docker(self.text)
         except ValueError:

@@ -16,7 +16,7 @@ _DEFAULTS = {
     "runtime": ("runc",),
     "cpu_shares": ("0",),
 }
-"""The values that ask for what happens anyway."""
+"""By key, the values that only ask for the default behaviour, and so need no label."""
 
 
 def _option(option: Option) -> Reader:
@@ -60,6 +60,6 @@ def labels(service: Section) -> dict[str, str]:
 
 
 def _hook(hook: Section) -> dict[str, Any]:
-    """As in Compose, a variable without a value is not set."""
+    """Return a hook as its label stores it. As in Compose, a variable without a value is not set."""
     values = {name: value for name, value in hook.get("environment", {}).items() if value is not None}
     return omit_empty(**hook | {"environment": values})

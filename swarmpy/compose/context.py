@@ -66,13 +66,15 @@ class VariableUse:
     """The dotted path of the value, or "" in an env file."""
     is_set: bool = False
     has_effect: bool = False
-    """Whether the result would be another without the variable."""
+    """Whether the result would be different without the variable."""
     has_default: bool = False
     text: str | None = field(default=None, repr=False)
-    """The interpolated value that it is part of, or None if it is passed to the container as it is."""
+    """The whole value that contains the variable, after interpolation. None if the variable is passed to the
+    container as it is.
+    """
     default: str = field(default="", repr=False)
     source: str = field(default="", repr=False)
-    """That value as the file has it."""
+    """The same value as `text`, as the file has it before interpolation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,10 +91,12 @@ class EnvFile:
 
 
 class EnvOverlay(Protocol):
-    """Variables that are kept outside the project, and lie over its env files or stand in for them."""
+    """Variables that are stored outside the project. They override the values in its env files, or replace an
+    env file that is missing.
+    """
 
     def stored(self, path: str) -> Mapping[str, str] | None:
-        """Return what is kept for a file, whichever service reads it."""
+        """Return the variables that are stored for an env file, whichever service reads it."""
 
     def apply(self, file: EnvFile, committed: Mapping[str, str] | None) -> Mapping[str, str] | None:
         """Return what a service gets in place of the file's own values. None stands for a missing file."""
@@ -121,9 +125,9 @@ class Context:
     overlay: EnvOverlay | None = None
     reading: Reading = field(default_factory=Reading)
     kept: set[str] = field(default_factory=set)
-    """The names of the services that keep a value in Docker's reading."""
+    """The names of the services in which some value is still read as `docker stack deploy` reads it."""
     skipped_override: tuple[str, str] | None = None
-    """The default file and its override file, if only the first is read."""
+    """The default Compose file and its override file, if the override file exists but is not read."""
     problems: Problems = field(default_factory=strict)
     contents: dict[str, bytes] = field(default_factory=dict, repr=False)
     """The files that have been read, by path. A pipe could not be read again."""
@@ -153,7 +157,9 @@ class Context:
         return own or f"{self.project_name.value}_{key}"
 
     def keeps(self, service: str, where: str, subject: str, evidence: Evidence | None = None) -> bool:
-        """Return whether a value on which the readings differ keeps Docker's. If so, that is reported."""
+        """Return whether a value that Compose and Docker read differently is still read as Docker does. If
+        so, record the service in `kept`, and warn.
+        """
         if not self.reading.is_kept(service, evidence):
             return False
         self.kept.add(service)

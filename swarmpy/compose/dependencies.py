@@ -1,6 +1,7 @@
 """`depends_on`: checking it against the selected services, and converting it to the service label.
 
-Its list form, `links`, `volumes_from` and `service:NAME` only delay starts. A problem with that is no error.
+The list form of `depends_on`, `links`, `volumes_from` and `service:NAME` only delay a service's start. If
+such an entry cannot be applied, that is a warning and not an error.
 """
 
 from collections.abc import Collection, Iterator

@@ -40,7 +40,8 @@ def compose_files(context: Context, reads_override: bool | None) -> Sequence[str
     Raises UnchosenOverride if there is an override file and `reads_override` is None.
     """
     named = _listed(FILE, context.variables.get(SEPARATOR) or os.pathsep, context)
-    # A stack that was deployed with the variable is then not deployed without it by mistake.
+    # Record the use of the variable, so that a stack that was deployed with it is not later deployed without
+    # it by mistake.
     use = VariableUse(FILE, "the environment", is_set=bool(named), has_effect=bool(named), has_default=True)
     if context.reading.is_complete:
         context.uses.append(use)

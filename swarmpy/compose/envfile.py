@@ -117,7 +117,9 @@ def _quiet(context: Context) -> Context:
 
 
 def _has_compose_syntax(text: str, context: Context, earlier: Mapping[str, str] | None) -> bool:
-    """Return whether a short `env_file` is read as in Compose. That never changes a value that runs."""
+    """Return whether a short `env_file` is read with Compose's syntax. The choice never changes a value that
+    a deployed service runs with.
+    """
     if context.reading.env_files:
         return True
     literal = read_literal(text, "", _quiet(context))

@@ -1,4 +1,4 @@
-"""Why an unchanged file changes a service that `docker stack deploy` deployed."""
+"""Explains why an unchanged file still updates a service that `docker stack deploy` had deployed."""
 
 import json
 import posixpath
@@ -19,10 +19,11 @@ _TEXTS = ("Labels", *(f"{_CONTAINER}.{key}" for key in ("Labels", "Env", "Comman
 def explain_updates(
     stack: Stack, namespace: str, deployed: Mapping[str, Json], *, is_known: bool = False
 ) -> Iterator[str]:
-    """Yield a note for each key or variable that the `deployed` specs, by name, were made without.
+    """Yield a note for each key or variable that was ignored when the `deployed` specs, by name, were made.
 
-    If the last deployment `is_known` to the history, it applied every key, so the file has gained this one.
-    Raises ComposeError if a service would lose sight of its data for that reason.
+    `is_known` means that the release history has the last deployment. That deployment applied every key, so a
+    key that differs was added to the file since, and gets no note. Raises ComposeError if the stack's name in
+    COMPOSE_PROJECT_NAME would change the source of a mount, so that a service would no longer see its data.
     """
     for applied in stack.applied:
         if not is_known and applied.service in deployed and _was_ignored(applied, deployed[applied.service]):

@@ -1,6 +1,6 @@
-"""Settles the values of a merged service that Compose and Docker read differently.
+"""Decides how to read those values of a merged service that Compose and Docker read differently.
 
-Each gets Compose's reading, unless the deployed service has exactly what Docker's makes of it.
+Each value is read as Compose does, unless the deployed service has exactly what Docker makes of that value.
 """
 
 from collections.abc import Callable, Iterator
@@ -19,13 +19,15 @@ from swarmpy.model.labels.engine_options import CGROUP
 from swarmpy.model.syntax.grammar import normalize_capability
 
 Decide = Callable[[str, Evidence | None], bool]
-"""Given a key of the service, returns whether its value keeps Docker's reading."""
+"""Given a key of the service, returns whether its value is still read as Docker does."""
 _COMMANDS = {"command": "Args", "entrypoint": "Command"}
 _HOOKS = {"post_start": lifecycle_hooks.POST_START, "pre_stop": lifecycle_hooks.PRE_STOP}
 
 
 def settle(key: str, service: Section, context: Context) -> None:
-    """Change the keys of `service` so that they mean to Compose what the service is to get."""
+    """Rewrite the keys of `service` in place, so that reading them as Compose does gives the service the
+    values that it should get.
+    """
 
     def keeps(field: str, evidence: Evidence | None) -> bool:
         name = context.service_name(key, service.get(NAME_KEY))
@@ -45,7 +47,9 @@ def _words(
     keeps: Callable[[Evidence], bool],
     context: Context,
 ) -> list[str]:
-    """Return the words that the service gets. `deployed` yields those that a spec has in that place."""
+    """Return the words of a command that the service gets. `deployed` yields the commands that a deployed
+    spec has for the same key.
+    """
     as_docker = line.as_docker()
     differs = bool(line.problem) or as_docker != line
     if as_docker is not None and differs and keeps(lambda spec: as_docker in deployed(spec)):
@@ -89,7 +93,9 @@ def _settle_hooks(service: Section, keeps: Decide, context: Context) -> None:
 
 
 def _settle_ports(service: Section, keeps: Decide) -> None:
-    """Docker publishes every port of a range that leads to one target."""
+    """Decide about a range of published ports that leads to one target. Docker publishes every port of such a
+    range, while Compose chooses from it.
+    """
 
     def has_all(numbers: range, spec: Json) -> bool:
         return {*numbers} <= {port.get("PublishedPort") for port in dig(spec, "EndpointSpec.Ports") or ()}
@@ -106,7 +112,9 @@ def _settle_ports(service: Section, keeps: Decide) -> None:
 
 
 def _settle_memory(service: Section, keeps: Decide) -> None:
-    """In Docker's reading, the scheduler reserves what is a soft limit to Compose."""
+    """Decide about `mem_reservation`. It is a soft limit to Compose, but in Docker's reading the scheduler
+    reserves that memory.
+    """
     amount = service.get("mem_reservation")
 
     def is_reserved(spec: Json) -> bool:
@@ -122,7 +130,9 @@ def _settle_memory(service: Section, keeps: Decide) -> None:
 
 
 def _settle_isolation(service: Section, keeps: Decide) -> None:
-    """Docker skips `cgroup`, and the capabilities that are dropped beside ALL."""
+    """Decide about `cgroup` and `cap_drop`. Docker ignores `cgroup`. It also ignores the capabilities that
+    `cap_drop` names if both `cap_add` and `cap_drop` have ALL.
+    """
 
     def lacks_cgroup(spec: Json) -> bool:
         return CGROUP.label not in (container_of(spec).get("Labels") or {})
@@ -138,7 +148,7 @@ def _settle_isolation(service: Section, keeps: Decide) -> None:
 
 
 def _settle_env_files(service: Section, keeps: Decide) -> None:
-    """Compose reads a file that is named twice only in its first place."""
+    """Decide about an env file that is named twice. Compose reads it only at its first position."""
     entries = service.get("env_file", ())
     distinct = {entry.get("path", id(entry)): entry for entry in entries}
     if len(distinct) < len(entries) and not keeps("env_file", None):

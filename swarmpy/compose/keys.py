@@ -1,7 +1,7 @@
 """What becomes of each key of the Compose specification. The loader accepts no key that is not in `TABLE`.
 
 A key is skipped only if the application works without it. It is refused if skipping it would lose data, leak
-or break the application. The fields of a key that is not applied share its state.
+something, or break the application. If a key is not applied, the keys nested in it have the same state.
 """
 
 from collections.abc import Mapping
@@ -21,7 +21,7 @@ class Key(NamedTuple):
     text: str = ""
     """Why it is not applied, or what to do instead."""
     met: str = ""
-    """The value that asks for what happens anyway."""
+    """The value that only asks for the default behaviour, and is therefore accepted without a note."""
 
 
 def _applied(keys: str) -> dict[str, Key]:

@@ -63,7 +63,7 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
     env_files = env_files or discovery.env_files(context)
     context, from_files = _project_context(context, _directory_of(files), env_files, "")
     files = files or discovery.compose_files(context, reads_override)
-    if _directory_of(files) != context.directory:  # the `.env` that has named them wins over their own
+    if _directory_of(files) != context.directory:  # the `.env` that named the files wins over their own
         context, _ = _project_context(context, _directory_of(files), env_files, "")
     parsed = [(path, _parse(path, "", context)) for path in files]
     context.project_name.value = name or _project_name(parsed, context)
@@ -164,7 +164,7 @@ def _project_context(
 ) -> tuple[Context, dict[str, str]]:
     """Return the context of a project or included project, and the values of its env files.
 
-    The parent's variables win over those.
+    The parent's variables win over the values of the env files.
     """
     context = replace(parent, directory=directory)
     overlay = context.overlay
@@ -338,7 +338,8 @@ def _read_entry(
 ) -> Mapping[str, str]:
     """Return the variables in the file of an `env_file` entry.
 
-    It can refer to the `written` and `earlier` ones.
+    Its values can refer to the variables in the service's `environment` (`written`), and to those of
+    `earlier` env files.
     """
     text = context.read(entry["path"], entry.where)
     syntax = entry.get("format") or "compose"
@@ -392,7 +393,8 @@ def _fill_empty_variables(
     for key, value in variables.items():
         if value == "" and context.reading.variables:
             continue
-        if value == "":  # it may be empty on purpose, so only a release's record tells of a loss
+        # The variable may be empty on purpose, so only a release's record can show that it has lost a value.
+        if value == "":
             is_set = key in environ
             has_effect = bool(environ.get(key))
             context.uses.append(VariableUse(key, where, path, is_set, has_effect, has_default=True))

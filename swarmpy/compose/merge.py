@@ -1,7 +1,7 @@
 """Merge rules for override files and `extends`, applied to normalised sections.
 
-Mappings merge by key and lists are appended, except as listed below. Inputs are never modified.
-These are Compose's rules. Docker's apply to what a stack runs with them; see `reading`.
+Mappings merge by key and lists are appended, except as listed below. Inputs are never modified. These are
+Compose's rules. Docker's rules apply only where a deployed stack already depends on them; see `reading`.
 """
 
 import posixpath
@@ -69,7 +69,9 @@ def _merge(base: Section, override: Section, combine: Combine) -> Section:
 
 
 def _without(base: list[Any], override: list[Any], identity: Callable[[Section], Hashable]) -> list[Any]:
-    """Return the entries of `base` that `override` does not replace. An entry with a variable is text."""
+    """Return the entries of `base` that `override` does not replace. An entry with an unresolved variable is
+    still a string, and is compared as one.
+    """
 
     def key(entry: Any) -> Hashable:
         return entry if isinstance(entry, str) else identity(entry)
@@ -159,7 +161,9 @@ def _spelling(entry: Any) -> str:
 def merge_service(
     owner: Owner, base: Section, override: Section, context: Context, *, extends: bool = False
 ) -> Section:
-    """Merge two definitions of a service, by Docker's rules only if the deployed service has those."""
+    """Merge two definitions of a service. Docker's rules apply only if the deployed service still has
+    Docker's reading. Otherwise Compose's do.
+    """
     result = _ServiceMerge(context, extends, as_docker=False).service(base, override)
     name = context.service_name(*owner)
     if not context.reading.is_kept(name):
@@ -211,7 +215,11 @@ def _merge_definition(base: Section, override: Section) -> Section:
 
 
 def _override_definition(path: str, base: Section, override: Section, context: Context) -> Section:
-    """Docker replaces a definition whole. That holds for a stack, as its data outlasts its services."""
+    """Apply an override file's definition of a network, volume, secret or config.
+
+    Compose merges the two definitions, while Docker replaces the earlier one. The choice is made for the
+    whole stack and not for each service, because a stack's data outlasts its services.
+    """
     merged = _merge_definition(base, override)
     if context.reading.is_complete:
         return merged

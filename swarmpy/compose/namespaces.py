@@ -25,7 +25,9 @@ def _target(services: dict[str, Section], value: str) -> str:
 
 
 def owners(services: dict[str, Section], name: str) -> dict[str, str]:
-    """Return, by each key that names another service, the service that has that namespace for itself."""
+    """For each of the service's KEYS that names another service, return the service that owns the namespace.
+    If the named service joins a third one's namespace, the chain is followed to its end.
+    """
     found = {}
     for key in KEYS:
         chain = [name]
@@ -40,9 +42,9 @@ def owners(services: dict[str, Section], name: str) -> dict[str, str]:
 
 
 def apply(services: dict[str, Section], inactive: dict[str, Section], specs: dict[str, Json]) -> None:
-    """Label the sharers among `specs`, which are by key in the file. Raises ComposeError.
+    """Add the label to each of the `specs` that joins another service's namespaces. Raises ComposeError.
 
-    `inactive` has the services of other profiles.
+    `specs` are by key in the file, and `inactive` has the services of other profiles.
     """
     for name, service in services.items():
         for key in (key for key in KEYS if names_another(service.get(key) or "")):
@@ -90,7 +92,9 @@ def _check_owners(name: str, service: Section, found: dict[str, str]) -> None:
 
 
 def _share_ipc(service: Section, owner: Json) -> None:
-    """The Engine shares /dev/shm only if it has made that itself."""
+    """Make the owner's IPC namespace shareable. The owner must have no mount on /dev/shm, because the Engine
+    shares only a /dev/shm that it has created itself.
+    """
     container = _container(owner)
     if any(mount["Target"].rstrip("/") == "/dev/shm" for mount in container.get("Mounts", ())):  # noqa: S108  a path in the container
         text = f"`ipc` cannot share the /dev/shm of {owner['Name']}; remove its `shm_size` or its mount there"

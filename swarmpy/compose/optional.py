@@ -80,7 +80,9 @@ def _only_port(service: Section) -> int:
 
 
 def _claims(services: dict[str, Section]) -> Iterator[tuple[str, str, str, str]]:
-    """Yield each further name, the service that gets it, the service that gives it, and its key for that."""
+    """Yield each additional name from `container_name` or `links` as (the name, the service that gets it, the
+    service that declares it, the key that declares it).
+    """
     for name, service in services.items():
         if service.get("container_name"):
             yield service["container_name"], name, name, "container_name"
@@ -91,9 +93,9 @@ def _claims(services: dict[str, Section]) -> Iterator[tuple[str, str, str, str]]
 def _aliases(
     project: Project, scope: Scope, specs: dict[str, Json], warnings: list[str]
 ) -> dict[str, list[Json]]:
-    """Return the further names of each service.
+    """Return the additional DNS names of each service.
 
-    Those of other profiles count too, so that selecting a profile restarts nothing.
+    The services of other profiles count too, so that selecting a profile restarts nothing.
     """
     services = project.model["services"] | dict(zip(project.inactive_names, project.inactive, strict=True))
     owners: dict[str, set[str]] = defaultdict(set)

@@ -26,7 +26,9 @@ def unset_passwords(project: Project, namespace: str, deployed: Collection[str])
 
 
 def _names_in(project: Project, key: str, use: VariableUse) -> Iterator[str]:
-    """If the service gets the use's text, yield the variable's name and those of the ones that it empties."""
+    """Yield the names to check for a password, if the service `key` gets the value that contains the unset
+    variable. They are the variable's own name, and those of the container's variables that it leaves empty.
+    """
     service = project.model["services"][key]
     owner, field = owner_of(use.path, [*project.model["services"], *project.inactive_names])
     environment = service.get("environment", {})
@@ -51,6 +53,6 @@ def _names_in(project: Project, key: str, use: VariableUse) -> Iterator[str]:
 
 
 def _has_text(value: object, use: VariableUse) -> bool:
-    """Return whether a key still has the words of the use's text, which a later file may have replaced."""
+    """Return whether a key's value still has the words of `use.text`. A later file may have replaced it."""
     present = json.dumps(value, default=str)
     return all(word in present for word in re.findall(r"\w+", use.text or "", re.ASCII))

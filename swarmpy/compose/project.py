@@ -46,9 +46,9 @@ class Project:
     problems: Problems = field(default_factory=strict, repr=False, compare=False)
     reading: Reading = field(default_factory=Reading)
     kept: set[str] = field(default_factory=set)
-    """The names of the services that keep a value in Docker's reading."""
+    """The names of the services in which some value is still read as `docker stack deploy` reads it."""
     skipped_override: tuple[str, str] | None = None
-    """The default file and its override file, if only the first was read."""
+    """The default Compose file and its override file, if the override file exists but was not read."""
     dotenv_paths: list[str] = field(default_factory=list)
     files: list[str] = field(default_factory=list)
     """The Compose files that were read, relative to `directory`."""

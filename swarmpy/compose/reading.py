@@ -1,6 +1,8 @@
-"""Which parts of a project keep the reading of `docker stack deploy`, because something runs with it.
+"""Which parts of a project are still read as `docker stack deploy` reads them ("Docker's reading"), because a
+deployed service depends on that.
 
-All else is read as by `docker compose`. `features/stacks/plan/reading.py` decides what a stack may keep.
+Everything else is read as `docker compose` does. `features/stacks/plan/reading.py` decides which parts of a
+stack may keep Docker's reading.
 """
 
 from collections.abc import Callable, Mapping
@@ -30,11 +32,15 @@ class Reading:
 
     @property
     def is_complete(self) -> bool:
-        """Whether what services share is read as by Compose: definitions, and the variables `COMPOSE_*`."""
+        """Whether the parts that all services share are read as Compose does. Those are the top-level
+        definitions, and the variables `COMPOSE_*`.
+        """
         return self.keeps == "nothing"
 
     def is_kept(self, service: str, evidence: Evidence | None = None) -> bool:
-        """Return whether a value that the two readings differ on has Docker's in the service of this name."""
+        """Return whether the named service keeps Docker's reading of a value that Compose
+        reads differently.
+        """
         if self.keeps != "deployed":
             return self.keeps == "everything"
         spec = self.deployed.get(service)

@@ -88,7 +88,8 @@ def of_service(service: Section) -> tuple[routes.Route, ...]:
 def copies(services: Section, routed: Collection[str] = ()) -> Iterator[ComposeError]:
     """Yield an error for each `x-routes` that several services have from the same line of a file.
 
-    A flag's route for one of the `routed` services replaces all those copies.
+    There is no error if one of those services is in `routed`, because its route from a flag replaces all the
+    copies.
     """
     holders: dict[tuple[str, tuple[routes.Route, ...]], list[str]] = {}
     for name, service in services.items():

@@ -130,7 +130,9 @@ def _container(service: Section, scope: Scope) -> Json:
 
 
 def _capabilities(service: Section) -> tuple[list[str], list[str]]:
-    """Return those to add and to drop. With ALL in both, the Engine still drops the ones that are named."""
+    """Return the capabilities to add and to drop. If both lists have ALL, it is removed from those to drop,
+    so that the Engine still drops the ones that are named.
+    """
     add, drop = service.get("cap_add", []), service.get("cap_drop", [])
     if "ALL" in map(grammar.normalize_capability, add):
         drop = [name for name in drop if grammar.normalize_capability(name) != "ALL"]
@@ -138,7 +140,9 @@ def _capabilities(service: Section) -> tuple[list[str], list[str]]:
 
 
 def _entrypoint(service: Section) -> list[str]:
-    """A spec cannot have an empty entrypoint, so one empty word removes the image's."""
+    """Return the spec's `Command`. A spec cannot have an empty entrypoint, so a single empty word stands for
+    one, and removes the image's.
+    """
     if "entrypoint" not in service:
         return []
     return list(service["entrypoint"]) or [""]
@@ -249,7 +253,9 @@ def _attachments(name: str, service: Section, scope: Scope) -> list[Json]:
 
 
 def _published(port: Section, service: Section) -> Sequence[int]:
-    """Of a range, each replica takes one port, as in Compose. The daemon replaces those that are in use."""
+    """Return the ports to publish for an entry of `ports`. From a range, each replica takes one port, as in
+    Compose. The daemon replaces the ports that are already in use.
+    """
     if not (offered := published_range(port)):
         return [port.get("published", 0)]
     replicas = service.get("deploy", {}).get("replicas", service.get("scale", 1))
@@ -325,8 +331,8 @@ def _restart_policy(restart: str, policy: Section | None) -> Json | None:
 def _implied_update(service: Section, deploy: Section) -> Section | None:
     """Return the update settings that the service's `restart` implies, or None.
 
-    A single task with `restart: "no"` may be meant to exit, which would otherwise pause its update. One that
-    serves a route is not.
+    A single task with `restart: "no"` may be meant to exit, and its exit would otherwise pause the update.
+    That does not apply to a service with a route, which is meant to keep running.
     """
     if routes.label(service) or ROUTES_LABEL in (deploy.get("labels") or ()):
         return None

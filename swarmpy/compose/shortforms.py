@@ -53,7 +53,9 @@ def published(text: str) -> int | str:
 
 
 def published_range(entry: Section | str) -> range:
-    """Return the ports that an entry of `ports` offers for its target, or none unless there is a choice."""
+    """Return the range of published ports from which an entry of `ports` may choose. It is empty unless the
+    entry names a range.
+    """
     text = entry.get("published") if isinstance(entry, Section) else None
     return _port_range(text) if isinstance(text, str) else range(0)
 

@@ -17,8 +17,8 @@ class Run(NamedTuple):
 def activate(services: Section, run: Run) -> list[str]:
     """Remove the profiles that would hide the service and its dependencies. Raises ComposeError.
 
-    Return the keys of those dependencies, direct or not. As in Compose, one that has only other profiles than
-    the service stays hidden.
+    Return the keys of those dependencies, direct or not. As in Compose, a dependency that has profiles stays
+    hidden unless it shares one with the service.
     """
     if run.key not in services:
         advice = suggest(run.key, services, "check the name")

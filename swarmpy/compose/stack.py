@@ -111,7 +111,9 @@ def _finish_reading(project: Project, specs: dict[str, dict[str, Any]], stack: S
 
 
 def _escape_templates(name: str, spec: dict[str, Any], project: Project, warnings: list[str]) -> bool:
-    """Make text of each `{{` that is not Swarm's. Return whether the service keeps one as a template."""
+    """Escape each `{{` that is not one of Swarm's placeholders, so that it stays text. Return whether any was
+    left unescaped, because the deployed service already runs with it as a template.
+    """
     where = project.model["services"][name].where
     escapes = {text: placeholders.escaped(text) for text in placeholders.texts_of(spec)}
     running = placeholders.texts_of(project.reading.deployed.get(spec["Name"], {}))
@@ -129,7 +131,9 @@ def _escape_templates(name: str, spec: dict[str, Any], project: Project, warning
 
 
 def _drop_implied_update(spec: dict[str, Any], service: Section, *, is_routed: bool) -> None:
-    """The update settings that `restart: "no"` implies are not meant for a server."""
+    """Remove the update settings that `restart: "no"` implies if the service gets a route from a flag. Those
+    settings are for a task that may exit, and not for a server.
+    """
     if is_routed and "update_config" not in service.get("deploy", {}):
         spec.pop("UpdateConfig", None)
 
@@ -156,7 +160,9 @@ def _add_service(name: str, service: Section, scope: Scope, stack: Stack) -> dic
 
 
 def _is_dispensable(kind: str, key: str, definition: Section, project: Project) -> bool:
-    """Whether no selected service needs the secret or config, and it is absent or for other profiles."""
+    """Return whether a secret or config that cannot be read may be skipped. No selected service may use it,
+    and it must either be missing or be used by the services of other profiles.
+    """
 
     def is_used_by(services: Iterable[Section]) -> bool:
         return any(entry["source"] == key for service in services for entry in service.get(f"{kind}s", ()))

@@ -1,7 +1,7 @@
 """Finds the variables that running services got from the environment, and that are now unset.
 
-A release records the names of its variables. Without that record, the deployed specs tell only about those
-that have no default. No value is ever stored or shown.
+A release records the names of its variables. Without that record, the deployed specs are compared instead,
+which finds only the variables that have no default. No value is ever stored or shown.
 """
 
 import re
@@ -64,8 +64,10 @@ def lost_variables(
     *,
     builds: bool = False,
 ) -> list[LostVariable]:
-    """Return what the `deployed` specs, by name, would lose. `recorded` is the `names_in_effect` of the last
-    deployment, if that is known. Build arguments count only if the deployment `builds`.
+    """Return the variables whose values the `deployed` specs, by name, would lose.
+
+    `recorded` is the `names_in_effect` of the last deployment, if that is known. Build arguments count only
+    if the deployment `builds`.
     """
     scope = Scope(project.model, namespace)
     specs = {spec["Name"]: spec for spec in stack.services if spec["Name"] in deployed}
@@ -106,7 +108,7 @@ def _loses(use: VariableUse, key: str, old: Json, new: Json) -> bool:
 
 
 def holders(use: VariableUse, key: str, environment: Mapping[str, str]) -> list[str]:
-    """Return the container's variables that may have been written as the use's interpolated text."""
+    """Return the names of the container's variables whose value may be the interpolated text of `use`."""
     entries = environment.items() if key in ("environment", "") else ()
     names = [name for name, value in entries if use.text in (value, f"{name}={value}")]
     return [name for name in names if use.path.endswith(f".environment.{name}")] or names

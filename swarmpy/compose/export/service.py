@@ -16,7 +16,9 @@ _SECOND = 10**9
 _PUSHED_LABEL, _PUSHED_REPOSITORY = "io.swarmpy.image", "swarmpy.invalid/pushed"
 _PLATFORMS_LABEL = f"{_PUSHED_LABEL}.platforms"
 _AS_IN_SWARM = {compose.LABEL: "false"}
-"""A service that has run as under Swarm goes on so, although `stack deploy` now deploys it."""
+"""The label that keeps Swarm's behaviour for an exported service. `swarmpy stack deploy` would otherwise give
+it Compose's.
+"""
 _NODE_ID = re.compile(r"\s*node\.id\s*([=!]=)\s*(\S+)\s*", re.IGNORECASE)
 
 
