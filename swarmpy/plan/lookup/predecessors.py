@@ -5,7 +5,7 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import MESSAGE_ENFORCED, TaskState
-from swarmpy.model.objects import Task
+from swarmpy.model.objects import ADOPTED_LABEL, KEPT, RELEASED, Task
 from swarmpy.model.specs import TaskTemplate, endpoint_view
 from swarmpy.state.cluster_state import ClusterState
 
@@ -44,6 +44,8 @@ def _is_same(old: Task, new: Task) -> bool:
 
     A restart that a user requests changes the template too, so it gets a new container.
     """
+    if old.labels.get(ADOPTED_LABEL) in (KEPT, RELEASED):
+        return False  # it started after the restored backup, and its template may be only an assumption
     if endpoint_view(old.endpoint).is_outdated_by(endpoint_view(new.endpoint)):
         return False
     return old.template == new.template or _comparable(old.view) == _comparable(new.view)

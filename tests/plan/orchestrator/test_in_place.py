@@ -7,12 +7,15 @@ from msgspec.structs import replace
 
 from swarmpy.features.history.plan import events
 from swarmpy.manager.dispatcher.session import build_assignment
+from swarmpy.model.commands import AdoptTask
 from swarmpy.model.labels import dependencies
 from swarmpy.model.labels.compose import IN_PLACE_LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Reuse, Task, TaskHealth
 from swarmpy.plan import levels
+from swarmpy.plan.admission.adoption import adopt
 from swarmpy.plan.lookup import task_targets
+from swarmpy.plan.lookup.predecessors import predecessors
 from swarmpy.state.changes import Put
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 
@@ -75,6 +78,18 @@ def test_restart_stays_on_the_busier_node() -> None:
     stage.create(spec("other", 3, template={"Placement": {"Constraints": [f"node.id=={home}"]}}))
     old = stage.end(100)
     assert (stage.task.node_id, stage.offered) == (home, (old.id,))
+
+
+def test_container_with_an_assumed_spec_is_replaced_after_a_restore() -> None:
+    stage = Stage()
+    old, node = stage.task, stage.state.nodes[stage.task.node_id]
+    stage.put(Put(replace(node, description=replace(node.description, unconfirmed=True))))
+    status = replace(old.status, container_id="a" * 64)
+    newer = replace(old, id="n" * 25, status=status)
+    command = AdoptTask(node=node.id, task=newer, image=old.view.container.image)
+    stage.put(*adopt(stage.now, stage.state, command)[0])
+    assert stage.task.replaces == newer.id
+    assert predecessors(stage.state, stage.task) == []
 
 
 @pytest.mark.parametrize(
