@@ -83,7 +83,7 @@ class CompletionMonitor:
         for key in [key for key in self._watches if not _may_complete(tasks.get(key))]:
             self._watches.pop(key).cancel()
         for one in containers:
-            if one.alive and one.task_id not in self._watches and _may_complete(tasks.get(one.task_id)):
+            if one.task_id not in self._watches and _may_complete(tasks.get(one.task_id)) and one.alive:
                 age = max(0, self._clock.now() - one.started_at) / SECOND if one.started_at else 0.0
                 watch = self._await_listener(tasks[one.task_id], age)
                 self._watches[one.task_id] = asyncio.create_task(watch, name="completion")

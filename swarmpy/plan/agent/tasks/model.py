@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import cached_property
 
 import msgspec
 
@@ -83,7 +84,7 @@ class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
         return self.assigned.id
 
 
-class Container(msgspec.Struct, frozen=True):
+class Container(msgspec.Struct, frozen=True, dict=True):
     """The planner's view of a container. See `ports.ObservedContainer` for the field values."""
 
     id: str
@@ -133,7 +134,7 @@ class Container(msgspec.Struct, frozen=True):
     ignored_health: str = ""
     """What `health` would be if its image's check counted."""
 
-    @property
+    @cached_property
     def task_id(self) -> str:
         """The ID of the container's task, or "" if the label is missing."""
         return task_of(self.name, self.labels)
