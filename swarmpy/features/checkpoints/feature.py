@@ -21,7 +21,7 @@ class Checkpoints(Feature):
 
     @staticmethod
     def rules() -> Rules:
-        """Return what updates have to do with checkpoints, and what is reported about them."""
+        """Return the commands on checkpoints, the rule that begins one with an update, and their reports."""
         return Rules(
             commands=admission.COMMANDS,
             amendments=(admission.amend,),

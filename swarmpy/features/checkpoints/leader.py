@@ -1,6 +1,6 @@
 """The leader's loop: advances the checkpoints, and has their nodes take the steps that are due.
 
-It keeps nothing that a new leader would need. That one asks for the same step again.
+The loop keeps nothing in memory that a new leader would need: a new leader requests the same step again.
 """
 
 import asyncio
@@ -25,13 +25,16 @@ logger = logging.getLogger(__name__)
 MIN_INTERVAL, MAX_INTERVAL = 0.05, 10.0
 """Seconds between passes while there is a checkpoint."""
 RETRY_DELAYS = (0.0, 1.0, 2.0, 4.0)
-"""Seconds before each attempt at a step. After the last, its error is recorded."""
+"""Seconds before each attempt at a step. If the last attempt fails too, its error is recorded."""
 UPLOAD_WAIT = 20.0
-"""Seconds for which the old task serves on while the snapshot before the release is stored."""
+"""Seconds for which the first copy waits for a snapshot that is storing the same volumes.
+
+The old task keeps serving meanwhile.
+"""
 
 
 class Driver:
-    """Runs during one term."""
+    """Drives all checkpoints during one term of the leader."""
 
     def __init__(self, leader: LeaderContext) -> None:
         self._leader = leader
@@ -95,7 +98,7 @@ class Driver:
         await self._submit(AdvanceCheckpoint(id=checkpoint.id, step=step, error=error))
 
     async def _take(self, checkpoint: Checkpoint, node: Node, step: Step) -> str:
-        """Return why the node refuses the step, or ""."""
+        """Have the node run the step. Return why the node refuses it, or "" if it was done."""
         step = storing.for_call(self._leader.state, checkpoint, step)
         async with open_call(self._leader.open_stream, node, STEP, step) as call:
             while not (outcome := await call.reply()).end:

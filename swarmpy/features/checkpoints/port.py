@@ -1,4 +1,4 @@
-"""The interfaces to putting a volume's local copy back, and to a node's evidence of who has reached it."""
+"""The ports for putting a volume's local copy back, and for watching who has accessed a volume on a node."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -15,7 +15,10 @@ class Exchange(Protocol):
         """Fail unless copies of the measured volumes leave the disk below `threshold` percent."""
 
     async def identity(self, volume: LocalVolume) -> int:
-        """Return a number that `put_back` changes, and that neither writes nor a reboot do."""
+        """Return a number that identifies the volume's data.
+
+        `put_back` changes it; writes and reboots do not.
+        """
 
     async def put_back(self, volume: LocalVolume, suffix: str) -> None:
         """Make the copy the volume's content, atomically and durably. The replaced data is not deleted."""
@@ -25,18 +28,21 @@ class Exchange(Protocol):
 
 
 class AccessMonitor(Protocol):
-    """Watches every way to some volumes that leads through this node's Engine or a container's network."""
+    """Watches for any access to some volumes through this node's Engine or a container's network."""
 
     def expect(self, container_id: str) -> None:
-        """Note that a container of the new version is about to start. Any other counts as an access."""
+        """Note that a container of the new version is about to start.
+
+        Any other container counts as access.
+        """
 
     def add_sandbox(self, path: str) -> None:
         """Watch the network namespace of such a container, which is about to be mounted at `path`."""
 
     async def check(self, *, final: bool) -> str:
-        """Return how a client may have reached the data, or "". A gap in the evidence is such a way.
+        """Return how a client may have reached the data, or "". Incomplete evidence counts as an access.
 
-        Only a `final` check, after the containers have ended, proves that none has.
+        Only a `final` check, after the containers have ended, proves that no client has reached the data.
         """
 
     async def close(self) -> None:
@@ -45,7 +51,7 @@ class AccessMonitor(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class CheckpointPorts:
-    """`monitor` starts to watch the named volumes, and raises EngineError."""
+    """The ports that checkpoints use. `monitor` starts to watch the named volumes, and raises EngineError."""
 
     live: LiveVolumes
     exchange: Exchange

@@ -39,7 +39,10 @@ class DirectoryExchange:
         self._replacers = replacers
 
     async def check_room(self, volumes: Sequence[LocalVolume], threshold: int) -> None:
-        """Fail unless the copies fit, and could be put back. Earlier copies are overwritten."""
+        """Raise VolumeError unless the disk has room to make the copies, and later to put them back.
+
+        A new copy overwrites the volume's earlier copy, so the earlier copy's size counts as free space.
+        """
         needed = 0
         with volume_errors("measure the disk"):
             for volume in volumes:
@@ -87,7 +90,7 @@ class DirectoryExchange:
         raise VolumeError(f"another file system is mounted on volume {volume.name}")
 
     async def set_aside(self, volume: LocalVolume, suffix: str) -> None:
-        """Move the replaced data from where the exchange has left it."""
+        """Move the replaced data out of the copy's directory, where `put_back` has left it."""
         data, replaced = _paths(volume)
         with volume_errors(f"keep the replaced data of volume {volume.name}"):
             if replaced.exists() and not _is_replicated(data):

@@ -1,7 +1,8 @@
 """Takes the steps of checkpoints on a node, in an order that a crash at any point leaves repeatable.
 
-A copy counts only while its record says that it is complete. A restore first records which data it replaces,
-so that a second attempt can tell whether the first got that far. Once one volume is back, all must follow.
+A copy is valid only while its record says that it is complete. A restore first records which data it
+replaces, so that a second attempt can tell whether the first got that far. Once one volume is restored, all
+the other volumes of the checkpoint must be restored too.
 """
 
 import asyncio
@@ -27,7 +28,7 @@ TOO_SLOW = "completing it would make held requests time out (see the route optio
 
 
 class StepRunner:
-    """Takes one step at a time for each volume. It adds and removes the `trials`."""
+    """Runs one step at a time for each volume. It also begins and ends the entries of `trials`."""
 
     def __init__(
         self, ports: CheckpointPorts, volumes: Volumes, state: LocalState, trials: dict[int, Trial]
@@ -40,7 +41,7 @@ class StepRunner:
         self._trials = trials
 
     async def run(self, step: Step) -> Outcome:
-        """Take a step. After an error it has to be tried again."""
+        """Run a step. If this raises an error, the caller must repeat the step."""
         async with self._live.locks.held(step.volumes):
             volumes = await self._find(step)
             async with self._live.reserving(volumes):
@@ -81,9 +82,9 @@ class StepRunner:
         return ""
 
     async def _precopy(self, step: Step, volumes: list[LocalVolume]) -> None:
-        """Copy while the old task serves, and find out whether the rest can be done in time.
+        """Copy the volumes while the old task serves. Raises TimeoutError if the last pass would be too slow.
 
-        A copy that an earlier snapshot has yet to store is set aside.
+        A copy that an earlier snapshot has yet to store is set aside first.
         """
         unstored = {}
         for volume in volumes:
@@ -94,7 +95,8 @@ class StepRunner:
                 unstored[volume.name] = record.number
         measured = []
         for volume in volumes:
-            aside = step.number if volume.name in unstored else 0  # its copy frees no space
+            # A copy that is set aside is not overwritten, so it frees no space.
+            aside = step.number if volume.name in unstored else 0
             measured.append(replace(volume, size=await self._volumes.size(volume), aside=aside))
         await self._exchange.check_room(measured, step.threshold)
         for volume in volumes:
@@ -110,11 +112,15 @@ class StepRunner:
                 break
         else:
             raise TimeoutError
-        for volume in volumes:  # which leaves less to flush while the task is down
+        # Writing the record flushes the copy, which leaves less to flush while the task is down.
+        for volume in volumes:
             await self._live.write_record(volume, CopyRecord(number=step.number, state="copying"))
 
     async def _complete(self, step: Step, volumes: list[LocalVolume]) -> None:
-        """Make the copies exact. The watch begins first, so that it misses no write that they lack."""
+        """Make the copies exact with a last pass, while no task uses the volumes.
+
+        The access monitor starts first, so that it sees every write that the copies lack.
+        """
         local = self._state.tasks.get(step.task)
         if local is None or local.assigned.desired >= TaskState.RUNNING:
             raise Unavailable("the new task does not wait for the copy")
@@ -133,7 +139,10 @@ class StepRunner:
             await self._live.write_record(volume, CopyRecord(number=step.number, state="complete"))
 
     async def _invalidate(self, volume: LocalVolume, number: int) -> None:
-        """Record that the copy is about to change. What an abandoned restore has replaced is saved first."""
+        """Record that the copy is about to change.
+
+        If an abandoned restore has already replaced the volume's data, the replaced data is set aside first.
+        """
         record = await self._live.read_record(volume)
         if record is not None and record.number > number:
             raise VolumeError("a later update has a copy already")
@@ -184,7 +193,7 @@ class StepRunner:
         return Outcome(end=True)
 
     async def _hold_replaced(self, suffix: str, volume: LocalVolume, *, is_complete: bool) -> None:
-        """Record the replaced data as a copy, which no cleanup removes while it is incomplete."""
+        """Record the replaced data as a local copy. No cleanup removes that copy while it is incomplete."""
         if suffix.isdecimal():
             record = CopyRecord(number=int(suffix), state="complete" if is_complete else "copying")
             await self._live.write_record(replace(volume, aside=record.number), record)
@@ -196,7 +205,10 @@ class StepRunner:
         )
 
     async def _put_back_first(self, step: Step, volume: LocalVolume) -> str:
-        """Begin the restore, or return why the copies must not be put back. No restore begins elsewhere."""
+        """Restore the first volume and return "", or return why the copies must not be put back.
+
+        Every restore begins here, so these checks cover the other volumes too.
+        """
         try:
             await self._require_idle(step)
             if not step.requested:

@@ -17,7 +17,10 @@ MAX_REASON_LENGTH = 300
 
 
 def _advance(now: int, state: ClusterState, command: AdvanceCheckpoint) -> Admitted:
-    """Apply what is due. The answer to a step that is no longer the due one is dropped."""
+    """Apply a node's answer to a step, or else the phase change that is due.
+
+    An answer is ignored if its step is no longer the one that is due.
+    """
     result = Result(id=command.id)
     checkpoint = state.checkpoints.get(command.id)
     if checkpoint is None:
@@ -30,7 +33,11 @@ def _advance(now: int, state: ClusterState, command: AdvanceCheckpoint) -> Admit
 
 
 def amend(now: int, state: ClusterState, command: AnyCommand, admitted: Admitted) -> Admitted:
-    """Begin a checkpoint with an update, and record what any other command exposes."""
+    """Add the changes to checkpoints that an admitted command causes.
+
+    A service update may begin a checkpoint. A recorded snapshot may have stored a checkpoint's copies. Any
+    other command may expose the new version's data, which is then recorded.
+    """
     changes, result = admitted
     if isinstance(command, AdvanceCheckpoint):
         return admitted
@@ -50,7 +57,7 @@ def _before_update(
     now: int, state: ClusterState, old: Service, new: Service
 ) -> tuple[list[Change], list[str]]:
     """Return the changes that begin a checkpoint if the update needs one, and warnings."""
-    if old.halted_by:  # it returns to a snapshot
+    if old.halted_by:  # the service is being returned to a snapshot
         return [], []
     wanted = scope.begin(now, state, new, old.spec)
     last = checkpoints.of_service(state, old.name)
@@ -69,7 +76,8 @@ def _before_update(
         skipped = replace(wanted, phase="skipped", reason="the last update has not succeeded")
         return [], [checkpoints.describe(state, skipped)]
     changes: list[Change] = [Put(wanted, f"service {old.name} gets a new image")]
-    if last is not None and last.phase != "restored":  # that one stays, to be notified
+    # A restored checkpoint stays, so that its notification is still sent.
+    if last is not None and last.phase != "restored":
         changes.append(lifecycle.enter(now, last, "discarding"))
     return changes, []
 

@@ -1,7 +1,8 @@
-"""The ways to a new version's data that show in the cluster state. The node watches all others.
+"""Finds signs in the cluster state that a new version's data was exposed, for example to clients.
 
-They are recorded in the Raft entry that opens them, so no change of leader and no removal of a task can hide
-one. A checkpoint with such a `reason` is never put back unasked.
+The node watches for all other kinds of access. An exposure is recorded in the same Raft entry that causes it,
+so no change of leader and no removal of a task can hide it. A checkpoint with such a `reason` is never put
+back automatically.
 """
 
 from collections.abc import Iterable, Iterator
@@ -38,7 +39,7 @@ def _exposure(state: ClusterState, checkpoint: Checkpoint, change: Change) -> st
 
 
 def of_task(state: ClusterState, checkpoint: Checkpoint, task: Task) -> str:
-    """Return how clients may reach a task of the service in a way that its node does not watch, or ""."""
+    """Return how the task may expose the data in a way that the checkpoint's node does not watch, or ""."""
     if task.only_pulls or task.view.container.image == checkpoint.image:
         return ""
     if task.status.state is TaskState.RUNNING:

@@ -24,7 +24,10 @@ from swarmpy.state.cluster_state import ClusterState
 LIFETIME = DAY
 """How long a copy is kept once a version serves."""
 HOLD_TIME = 36_500 * DAY
-"""A restore's hold does not run out, because time does not tell whether the node has replaced the data."""
+"""The duration of a restore's volume hold, which in effect never expires.
+
+Elapsed time does not tell whether the node has replaced the data.
+"""
 
 
 def enter(now: int, checkpoint: Checkpoint, phase: CheckpointPhase, reason: str = "") -> Put:
@@ -57,7 +60,7 @@ def advance(now: int, state: ClusterState, checkpoint: Checkpoint) -> list[Chang
 
 
 def waiting_tasks(state: ClusterState, service: Service) -> list[Task]:
-    """Return the tasks with a node that wait for the service's checkpoint, also one that only pulls."""
+    """Return the scheduled tasks that wait for the service's checkpoint, including pull-only tasks."""
     tasks = state.tasks_of(service.id)
     return [task for task in tasks if task.node_id and checkpoints.delays_start(state, task)]
 
@@ -73,7 +76,10 @@ def _records(state: ClusterState, checkpoint: Checkpoint) -> list[Volume]:
 
 
 def skip(now: int, checkpoint: Checkpoint, reason: str) -> list[Change]:
-    """Let the update go on without a copy. A second record has the node delete what it has copied."""
+    """Let the update go on without a copy.
+
+    A second checkpoint, in the phase `discarding`, makes the node delete what it has copied so far.
+    """
     leftover = replace(checkpoint, id=derive_id(checkpoint.id, "leftover"))
     return [enter(now, leftover, "discarding"), enter(now, checkpoint, "skipped", reason)]
 
@@ -152,7 +158,7 @@ def _advance_restore(
 def conclude(
     now: int, state: ClusterState, checkpoint: Checkpoint, phase: CheckpointPhase, reason: str = ""
 ) -> list[Change]:
-    """End a trial or a restore: release the volumes, and take the failure action that has waited."""
+    """End a trial or a restore: release the volumes, and take the update's postponed failure action."""
     changes = [end_hold(volume, "was released") for volume in held_volumes(state, checkpoint)]
     changes.append(enter(now, replace(checkpoint, failure="", failed_version=0), phase, reason))
     is_restored = phase == "restored"
@@ -195,7 +201,11 @@ def _advance_kept(
 
 
 def _needs_room(state: ClusterState, checkpoint: Checkpoint) -> bool:
-    """Return whether the disk needs the space. The copy for a failed release goes only at the last moment."""
+    """Return whether the copy must be discarded to free disk space.
+
+    Once a version serves, any disk pressure is enough. Until then the copy may be needed to undo a failed
+    release, so it is discarded only when the disk is full.
+    """
     node = state.nodes.get(checkpoint.node_id)
     pressure = node.description.disk if node else None
     return pressure is not None and (pressure.is_full or bool(checkpoint.served_at))

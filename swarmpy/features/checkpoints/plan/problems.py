@@ -13,7 +13,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def checkpoint_problems(facts: Facts) -> Iterator[Problem]:
-    """Yield the restores, the updates without a copy, and the failures that a person has to undo."""
+    """Yield a problem for each restore, each update without a copy, and each failure left to the user."""
     for checkpoint in facts.state.checkpoints:
         service = facts.state.service_named(checkpoint.service)
         if service is not None and (problem := _problem(facts, checkpoint, service)):

@@ -21,7 +21,7 @@ def is_turned_off(service: Service) -> bool:
 
 
 def own_volumes(state: ClusterState, service: Service) -> list[Volume]:
-    """Return the volumes with data that only the one task of a service uses. They are on one node."""
+    """Return the volumes with data that only the service's single task uses, if all are on one node."""
     if not has_one_replica(service):
         return []
     slots = [task.slot for task in state.tasks_of(service.id) if not task.is_canary]
@@ -50,7 +50,7 @@ def begin(now: int, state: ClusterState, service: Service, spec: str) -> Checkpo
     volumes = own_volumes(state, wanted)
     keys = {(item.name, item.node_id) for item in volumes}
     if not volumes or not keys.issuperset(coverage.of_service(state, wanted)):
-        return None  # a return brings back all of the service's data or nothing
+        return None  # a restore must cover all of the service's data, or none of it
     number = max([now, *(item.number + 1 for item in state.checkpoints)])
     return Checkpoint(
         id=ids.derive_id("checkpoint", service.id, number),

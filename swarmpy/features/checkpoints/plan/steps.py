@@ -15,7 +15,10 @@ from swarmpy.state.cluster_state import ClusterState
 lazy from swarmpy.model.labels.routes import DEFAULT_HOLD_TIMEOUT
 
 COPY_SHARE = 0.5
-"""The part of a route's hold timeout that completing the copy may take. The tasks need the rest."""
+"""The share of a route's hold timeout that the last pass may take.
+
+The rest is for stopping the old task and starting the new one.
+"""
 
 
 def due(state: ClusterState, checkpoint: Checkpoint) -> Step | None:
@@ -23,7 +26,8 @@ def due(state: ClusterState, checkpoint: Checkpoint) -> Step | None:
     node = state.nodes.get(checkpoint.node_id)
     if node is None or node.status.state is not NodeState.READY:
         return None
-    if sickness.is_sick(node):  # after a failed step, the new image would run without a copy
+    # A step would fail on a sick node, and the new image would then run without a copy.
+    if sickness.is_sick(node):
         return None
     step = Step(action="discard", number=checkpoint.number, volumes=checkpoint.volumes)
     if checkpoint.phase == "discarding":
@@ -77,7 +81,11 @@ def finished(now: int, state: ClusterState, checkpoint: Checkpoint, step: Step, 
 
 
 def failed(now: int, checkpoint: Checkpoint, error: str) -> list[Change]:
-    """Return the changes after a step has failed repeatedly. A restore may have begun, so it must go on."""
+    """Return the changes after a step has failed repeatedly.
+
+    A checkpoint that is still being copied is skipped. Otherwise the error is recorded and the step stays
+    due, because a restore may already have replaced some of the data.
+    """
     if checkpoint.is_pending:
         return lifecycle.skip(now, checkpoint, error)
     if checkpoint.reason == error:

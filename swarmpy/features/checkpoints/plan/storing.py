@@ -1,6 +1,6 @@
-"""The snapshots of a checkpoint: that which stores its copies, and that of the data which it replaces.
+"""The two snapshots of a checkpoint: one stores its copies, and one the data that its restore replaces.
 
-Each has only one service's data, so its scope names no stack.
+Each snapshot has only one service's data, so its scope names no stack.
 """
 
 from collections.abc import Iterator
@@ -20,14 +20,14 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def _included(state: ClusterState, checkpoint: Checkpoint) -> list[str]:
-    """Return the volumes that snapshots store."""
+    """Return the names of the checkpoint's volumes that are not excluded from snapshots."""
     if (settings := settings_of(state)) is None:
         return []
     return sorted(set(checkpoint.volumes) - excluded_names(state, set(checkpoint.volumes), settings.exclude))
 
 
 def queue(now: int, state: ClusterState, checkpoint: Checkpoint) -> list[Change]:
-    """Return the changes that have a complete copy stored, if that is due."""
+    """Return the changes that queue a snapshot of the checkpoint's complete copies, unless it has one."""
     if not checkpoint.has_copy or checkpoint.has_snapshot or not settings_of(state):
         return []
     queued = Put(replace(checkpoint, has_snapshot=True), "its copy is stored")
@@ -47,7 +47,10 @@ def _release_of(state: ClusterState, checkpoint: Checkpoint) -> Release | None:
 
 
 def of_replaced(now: int, state: ClusterState, checkpoint: Checkpoint) -> list[Change]:
-    """Return the snapshot of the data that a restore has set aside. An abandoned one may have only some."""
+    """Return the change that queues a snapshot of the data that a restore has set aside.
+
+    An abandoned restore may have set aside only some of the volumes.
+    """
     if not checkpoint.suffix.isdecimal() or checkpoint.replaced_id in state.snapshots:
         return []
     scope = SnapshotScope(reason="replaced", volumes=checkpoint.keys)
@@ -56,7 +59,10 @@ def of_replaced(now: int, state: ClusterState, checkpoint: Checkpoint) -> list[C
 
 
 def after_restore(now: int, state: ClusterState, checkpoint: Checkpoint) -> Iterator[Change]:
-    """Record the replaced data, and that the release is undone if its stack has no other data."""
+    """Queue a snapshot of the replaced data, and mark the release as undone if that is true.
+
+    The release is undone if it ran no job and its stack has no data outside the checkpoint.
+    """
     if not checkpoint.suffix.isdecimal():
         return
     yield from of_replaced(now, state, checkpoint)
@@ -68,7 +74,7 @@ def after_restore(now: int, state: ClusterState, checkpoint: Checkpoint) -> Iter
 
 
 def record(state: ClusterState, run: Snapshot) -> Iterator[Change]:
-    """Yield the checkpoint whose copies a snapshot has just stored, with where they are."""
+    """Yield the checkpoint whose copies `run` has just stored, updated with their place in the repository."""
     for checkpoint in state.checkpoints:
         if run.restic_id and run.copy == checkpoint.number:
             stored = {one.name: one for one in checkpoint.stored}
@@ -86,7 +92,10 @@ def record(state: ClusterState, run: Snapshot) -> Iterator[Change]:
 
 
 def is_uploading(state: ClusterState, checkpoint: Checkpoint) -> bool:
-    """Return whether a snapshot is about to store one of the copies, after which they are free to change."""
+    """Return whether a running snapshot includes one of the checkpoint's volumes.
+
+    Once that snapshot has stored the volume's local copy, the copy may be overwritten.
+    """
     return any(set(checkpoint.keys).intersection(run.keys) for run in scopes.running(state))
 
 
