@@ -1,4 +1,4 @@
-"""One request for a clone. Everything is checked before the one command that makes anything."""
+"""Handles one request for a clone. All checks run before the single command that creates anything."""
 
 import dataclasses
 from collections.abc import Callable
@@ -73,7 +73,7 @@ class Cloning:
         self._has_time = bool(params.snapshot) or params.at is not None
 
     async def start(self) -> render.Json:
-        """Return what the user must know of the clone. Raises ClusterError."""
+        """Submit the clone's release, and return the reply that describes the clone. Raises ClusterError."""
         state = await self._control.read_state()
         if self._user is not None:
             check_stack(self._user, self._target, f"stack {self._target}")
@@ -88,7 +88,11 @@ class Cloning:
             raise type(error.error)(str(error)) from None
 
     async def _original(self, state: ClusterState) -> Original:
-        """Return the source's release of the wanted time. An existing clone only needs to know its mounts."""
+        """Return the source's services and networks as they were at the requested time, or as they are now.
+
+        If the release of that time has expired, `--overwrite` uses the present specs, because an existing
+        clone needs only their mounts.
+        """
         original = blueprint.present(state, self._source)
         if self._has_time:
             at = self._params.snapshot or (self._params.at or 0) * SECOND

@@ -41,7 +41,8 @@ def clone(parsed: ParsedArgs) -> int:
             return 0
         release, _ = releases.wait(client, target, result["release"], quiet=quiet)
         undo = undo and releases.undo_of(target, release, undo)
-    finally:  # also if the wait is interrupted, when the snapshot's ID is not known yet
+    # Print the undo command even if the wait is interrupted, and the snapshot's ID is not known yet.
+    finally:
         if undo:
             echo(escape_control(f"To get the clone's earlier data back: {undo}"))
     if release["state"] != "succeeded":

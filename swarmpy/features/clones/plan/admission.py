@@ -81,7 +81,10 @@ def _start(
 def refuse_while_copying(
     _now: int, state: ClusterState, command: c.AnyCommand, admitted: Admitted, _caller: Caller | None
 ) -> Admitted:
-    """Refuse a service for a clone that awaits its data. If that fails, the stack is no clone any more."""
+    """Refuse to create a service in a clone that still awaits its data.
+
+    If copying the data fails, the stack stops being a clone.
+    """
     if isinstance(command, c.CreateService) and state.clones.rows:
         stack = service_view(command.spec).labels.get(NAMESPACE_LABEL, "")
         if stack in state.clones:
@@ -92,7 +95,10 @@ def refuse_while_copying(
 def forget_removed(
     now: int, state: ClusterState, _command: c.AnyCommand, admitted: Admitted, _caller: Caller | None
 ) -> Admitted:
-    """Forget a clone once nothing is left of it. Until then, any new service could mount its data."""
+    """Delete a clone's record once nothing is left of its stack.
+
+    The record must stay until then, because any new service of the stack could mount the cloned data.
+    """
     changes, result = admitted
     if not state.clones.rows or not any(isinstance(one, Delete) for one in changes):
         return admitted

@@ -117,13 +117,17 @@ def build(
 
 
 def _served_hosts(view: ServiceSpec) -> tuple[str, ...]:
-    """The host that is most likely the site's comes first."""
+    """Return the hosts of a service's routes, with the one that is most likely the site's main host first."""
     ranked = sorted(view.routes, key=lambda one: (bool(one.redirect), one.path != "/", one.host.count(".")))
     return tuple(dict.fromkeys(route.host for route in ranked))
 
 
 def _with_service(clone: Clone, views: Sequence[ServiceSpec], flag: str) -> str:
-    """A route without SERVICE= is for the only service that has routes, or else that publishes ports."""
+    """Return the `--route` value with a `SERVICE=` prefix.
+
+    The default is the only service with routes, or else the only one that publishes ports, or else the
+    stack's only service.
+    """
     if "=" in flag.partition(",")[0]:
         return flag
     entrances = [view for view in views if view.routes] or [view for view in views if view.ports]
@@ -134,7 +138,10 @@ def _with_service(clone: Clone, views: Sequence[ServiceSpec], flag: str) -> str:
 
 
 def _renamed(clone: Clone, text: str) -> str:
-    """The source's maintenance is no part of its release."""
+    """Return a service's spec with the clone's name and namespace label, and with maintenance mode off.
+
+    Maintenance mode is not copied, because it is not part of the source's release.
+    """
     spec = parse_spec(text)
     spec["Name"] = service_name(clone, spec["Name"])
     for holder in (spec, spec["TaskTemplate"]["ContainerSpec"]):
