@@ -58,18 +58,21 @@ MAX_CHOICES = 12
 
 
 class Body(releases.RollbackBody, frozen=True, rename="pascal"):
-    """A request. If it names volumes, only those go back."""
+    """The body of a request. If it names `volumes`, only those volumes are restored."""
 
     volumes: tuple[str, ...] = ()
     no_snapshot: bool = False
     at: Annotated[int, Meta(ge=0, le=1 << 33)] | None = None
     span: Annotated[int, Meta(ge=1, le=1 << 33)] = 1
     snapshot: str = ""
-    """These three choose the data by its time, as the parameters of a volume's restore do."""
+    """`at`, `span` and `snapshot` choose the data by its time, like the parameters of a volume's restore."""
 
 
 class DataRollbackApi:
-    """The request ends once the leader has the release, whose progress is in the stack's history."""
+    """Handles rollbacks with data, restores of services, and cancellations.
+
+    A rollback's request ends once the leader has stored the release. The stack's history shows its progress.
+    """
 
     def __init__(self, context: ApiContext, restic: Callable[[], Restic]) -> None:
         self._context = context
@@ -93,7 +96,10 @@ class DataRollbackApi:
         ]
 
     async def cancel(self, request: web.Request) -> web.Response:
-        """Cancel the steps that the stack's latest release has left, and return its number, or null."""
+        """Cancel the remaining steps of the stack's latest release.
+
+        Reply with the release's number, or null.
+        """
         stack = request.match_info["name"]
         release = history.latest(await self._context.control().read_state(), stack)
         if release is None or not release.steps:
@@ -132,7 +138,7 @@ class DataRollbackApi:
             chosen = choice.choose_volumes(state, stack, moment, params.volumes, checkouts)
         self._check_access(state, stack, moment, chosen.restores)
         notes = list(moment.notes)
-        if target is not None and (params.snapshot or params.at is not None):  # the user chose both
+        if target is not None and (params.snapshot or params.at is not None):  # the user chose code and data
             notes += changes_since(state, history.service_names(state, stack), moment.taken_at)
         else:
             choice.check_code_fits(state, stack, moment, params.volumes)
@@ -272,7 +278,7 @@ class DataRollbackApi:
 
     @asynccontextmanager
     async def _listing_doubts(self, state: ClusterState, stack: str) -> AsyncIterator[None]:
-        """Add the stack's snapshots to the block's InDoubtError."""
+        """If the block raises InDoubtError, raise FailedPrecondition with a list of the stack's snapshots."""
         try:
             yield
         except lookup.InDoubtError as doubt:
@@ -293,7 +299,10 @@ class DataRollbackApi:
             Access(state, user).check([moment.manifest], (one for one in restores if not is_path(one.name)))
 
     async def _checkouts(self, state: ClusterState, keys: Iterable[Key]) -> set[Key]:
-        """Return the folders with a `.git`. Docker's CLI does not say where a project is."""
+        """Ask the nodes which of the bind-mounted folders have a `.git`, and so are a project's checkout.
+
+        The nodes are asked because Docker's CLI does not send the project's directory.
+        """
         paths = {key: f"{path}/.git" for key in keys if (path := coverage.folder_of(state, key))}
         found = set[Key]()
 
@@ -325,7 +334,7 @@ class DataRollbackApi:
 
 
 def _choices(stack: str, items: list[render.Json]) -> str:
-    """List the snapshots of the stack's last operations, and the latest of the others."""
+    """Return the advice to choose a snapshot: a list of those from the last operations, and the newest."""
     whole = [item for item in items if item["returnable"]]
     shown = [item for item in whole if item["scope"]][-MAX_CHOICES:] + whole[-1:]
     lines = (

@@ -24,7 +24,9 @@ class DataRollback(Feature):
 
     @staticmethod
     def rules() -> Rules:
-        """Return the command that advances a rollback, and the problem of one that is held up."""
+        """Return the commands that advance or cancel a rollback, and the problem of a rollback
+        that is stuck.
+        """
         return Rules(commands=phases.COMMANDS, problems=(phases.held_up,))
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:

@@ -1,6 +1,6 @@
 """Carries out rollbacks with data and clones, each as a `Replacement` of a stack's volumes.
 
-Each attempt reads all volumes again, so a new leader just begins one.
+Each attempt reads all volumes again, so a new leader simply begins another attempt.
 """
 
 import asyncio
@@ -62,7 +62,7 @@ def _key(restore: VolumeRestore) -> Key:
 
 
 class _Rollback(Replacement):
-    """Halts the whole stack instead of only the volumes' tasks, and stores its progress in the release."""
+    """Stops the whole stack, not only the volumes' tasks, and stores its progress in the release."""
 
     def __init__(self, leader: LeaderContext, restic: Restic, release: Release) -> None:
         assert release.data is not None
@@ -102,7 +102,7 @@ class _Rollback(Replacement):
         await self.replace([self._part(restore) for restore in phases.due(self._leader.state, self._data)])
 
     async def _remove_written(self) -> None:
-        """Undo a clone. No task has run on its volumes."""
+        """Undo a clone by removing the volumes that it has written. No task has run on them yet."""
         for name, node_id in sorted(self.written):
             if (node := self._leader.state.nodes.get(node_id)) is None:
                 continue
@@ -138,7 +138,7 @@ class _Rollback(Replacement):
             await self._enter(replace(self._data, volumes=tuple(volumes)))
 
     async def _before_holds(self) -> None:
-        """Halt the services, and wait until they have stopped."""
+        """Enter the phase that stops the services, and wait until their tasks have stopped."""
         if self._data.phase == "reading":
             await self._enter(replace(self._data, phase="stopping"))
         tasks = halts.unstopped_tasks(self._leader.state, self._release.id)
@@ -152,7 +152,10 @@ class _Rollback(Replacement):
             raise Unavailable("its tasks have not stopped: see 'swarmpy stack ps'") from None
 
     async def _keep(self, parts: Sequence[Part], leases: Mapping[str, Lease]) -> None:
-        """Keep all volumes in one snapshot, even empty ones, and store the restores that put them back."""
+        """Save the present data of all volumes, even empty ones, in one snapshot.
+
+        The release stores the restores that would put this data back.
+        """
         if self._data.phase != "stopping":
             return
         labels = {_key(one): one.labels for one in self._data.volumes}
@@ -178,7 +181,9 @@ class _Rollback(Replacement):
         await self._enter(replace(self._data, phase="replacing", kept=restores))
 
     async def _keep_on_nodes(self, parts: Sequence[Part], cause: str) -> tuple[VolumeRestore, ...]:
-        """Have the nodes set copies aside of the data that was not stored, and return their restores."""
+        """Have the nodes keep local copies of the data that could not be stored, and return their
+        restores.
+        """
         number = self._leader.state.releases[self._release.id].created_at
         keys = [part.key for part in parts]
         copied = await kept_data.keep_on_nodes(self._leader.state, self._open_stream, keys, number, cause)

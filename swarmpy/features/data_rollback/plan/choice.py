@@ -27,7 +27,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 @dataclasses.dataclass(slots=True)
 class Choice:
-    """The volumes that go back, and the names of the others, each with the reason."""
+    """The volumes to restore, and in `left` the names of the other volumes, each with the reason."""
 
     restores: list[VolumeRestore] = dataclasses.field(default_factory=list)
     left: dict[str, str] = dataclasses.field(default_factory=dict)
@@ -60,7 +60,7 @@ def code_of(state: ClusterState, stack: str, moment: Moment) -> tuple[ClusterSta
 def _only_data(
     state: ClusterState, stack: str, moment: Moment, problem: str, named: Collection[str] = ()
 ) -> FailedPrecondition:
-    """Return the error for a snapshot whose code cannot return."""
+    """Return the error for a snapshot whose code cannot be restored. It advises restoring only the data."""
     command = return_command(stack, moment.id or "ID", (*named, "--to", str(present_number(state, stack))))
     return FailedPrecondition(
         f"{problem}, so nothing was changed. If the present code can read the data of that time, return the "
@@ -74,9 +74,10 @@ def present_number(state: ClusterState, stack: str) -> int:
 
 
 def without_failures(state: ClusterState, target: Release) -> tuple[ClusterState, Release, list[str]]:
-    """Return the release `held.as_it_ran`, in which each service that failed has its last spec that did not.
+    """Return the release as it really ran, with a state that has it, and notes on what was substituted.
 
-    A release records the spec that it asked for, even if the service then rolled back by itself.
+    This starts from `held.as_it_ran`. Each service that failed in the release gets its last spec that did not
+    fail, because a release records the spec that it asked for, even if the service then rolled back.
     """
     state, target, waited = held.as_it_ran(state, target)
     notes = list(waited.values())
@@ -136,15 +137,15 @@ def choose_volumes(
 
 
 def _undone_return(moment: Moment) -> int:
-    """Return the number of the release whose replaced data the snapshot has, or 0."""
+    """If the snapshot has the data that a restore replaced, return that restore's release number, else 0."""
     scope = moment.manifest.scope
     return scope.release if scope and scope.reason == "replaced" else 0
 
 
 def check_code_fits(state: ClusterState, stack: str, moment: Moment, named: Collection[str]) -> None:
-    """Refuse to undo the return of some of the data once a later release may have changed the rest.
+    """Refuse to undo a partial restore if a later release may have migrated the stack's other data.
 
-    The whole stack would get its earlier code. Raises FailedPrecondition.
+    The whole stack would get its earlier code, which may not read that other data. Raises FailedPrecondition.
     """
     number = _undone_return(moment)
     if not number or (moment.manifest.scope and moment.manifest.scope.stack):
@@ -178,7 +179,7 @@ def release_data(state: ClusterState, key: str, chosen: Choice, *, skips_snapsho
 
 
 def saved_values(state: ClusterState, moment: Moment, target: Release) -> tuple[StoredValue, ...]:
-    """Return the stored variables of `target` that only its snapshot has."""
+    """Return the variables' values that `target` had according to its snapshot, and that the state lacks."""
     if moment.saved is None or moment.saved.release.id != target.id or not gate_is_open(state):
         return ()
     known = variables.values_of(state, target)
@@ -202,7 +203,10 @@ def _check_node(state: ClusterState, name: str, node_id: str) -> None:
 
 
 def _check_writers(state: ClusterState, name: str, node_id: str) -> None:
-    """Refuse before anything stops. The node would refuse only when it replaces the data."""
+    """Refuse if a running container that is not a task can write to the volume.
+
+    The node would refuse too, but only when it replaces the data, after the services have stopped.
+    """
     own = {name, coverage.folder_of(state, (name, node_id))} - {""}
     for writer in state.nodes[node_id].description.foreign_writers:
         if writer.source in own:
@@ -216,9 +220,10 @@ def _check_writers(state: ClusterState, name: str, node_id: str) -> None:
 def with_stopped_jobs(
     state: ClusterState, target: Release, time: int, steps: Sequence[Step]
 ) -> Iterator[Step]:
-    """Remove the jobs that are newer than the data of `time` and still trying, since they would migrate it.
+    """Yield the steps, and remove each unfinished job that is newer than the data of `time`.
 
-    The other services start in the order that their halt ends, and wait for no job.
+    Such a job would migrate the restored data. The other steps ignore dependencies: their services start in
+    the order in which the rollback lets them run again, and wait for no job.
     """
     kept = history.specs_of(state, target)
     for step in steps:
@@ -235,7 +240,11 @@ def with_stopped_jobs(
 
 
 def _is_later_job(state: ClusterState, target: Release, service: Service, kept: ReleaseSpec | None) -> bool:
-    """Judge a service that the rollback leaves as it is. A server may differ from `kept` by its settings."""
+    """Return whether a service that the rollback leaves unchanged is newer than the release `target`.
+
+    That is so if `target` lacks the service, or has it as a one-time job with another spec (`kept`). Other
+    services are not compared, because the stack's settings can make their specs differ.
+    """
     if kept is None:
         return True
     is_job = run_once.runs_once(state, target, service_view(specs.text_of(kept)))

@@ -1,4 +1,4 @@
-"""Which release's snapshot `--to N`, a plain `--data` and `service restore` stand for."""
+"""Finds the release whose snapshot is meant by `--to N`, by a plain `--data`, or by `service restore`."""
 
 from itertools import pairwise
 
@@ -10,14 +10,15 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 class InDoubtError(FailedPrecondition):
-    """No snapshot, or more than one, may be meant. The API adds a list of the stack's snapshots."""
+    """No snapshot fits the request, or several do. The API adds a list of the stack's snapshots."""
 
 
 def after(state: ClusterState, target: Release) -> Release:
     """Return the next release that may have changed the data of `target`. Raises InDoubtError."""
     later = (one for one in history.releases_of(state, target.stack) if one.number >= target.number)
     for last, item in pairwise(later):
-        if item.number > last.number + 1 and item.changed:  # empty ones leave gaps too
+        # Releases that changed nothing also leave gaps in the numbers.
+        if item.number > last.number + 1 and item.changed:
             raise InDoubtError(f"release {last.number + 1} has expired")
         if data.may_change_data(state, item):
             return item
@@ -25,7 +26,10 @@ def after(state: ClusterState, target: Release) -> Release:
 
 
 def last_change(now: int, state: ClusterState, stack: str) -> Release:
-    """Return the last release with new code, or the first that failed in its series. Raises InDoubtError."""
+    """Return the last release that ran a new image or a job. Raises InDoubtError.
+
+    If that release ends a series of failed releases, return the first of the series.
+    """
     changes = [one for one in history.releases_of(state, stack) if one.source != "rollback" and one.changed]
     last = next((item for item in reversed(changes) if data.has_run(state, item)), None)
     if last is None:
@@ -39,7 +43,8 @@ def last_change(now: int, state: ClusterState, stack: str) -> Release:
 def last_image(now: int, state: ClusterState, service: Service) -> Release:
     """Like `last_change`, for the last release that gave the service a new image.
 
-    One that only brings the image before that back, as `service rollback` does, finds the data migrated.
+    A release that only brings the previous image back, as `service rollback` does, is skipped, because the
+    data was already migrated before it.
     """
     found, image = None, ""
     doubt = f"service {service.name} has no checkpoint, and no release has changed its image"

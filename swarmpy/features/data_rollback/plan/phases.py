@@ -1,6 +1,6 @@
 """The phases of a rollback with data: their admission, and what follows an error.
 
-No volume changes before `replacing`. From then on the services stay halted until every volume is restored,
+No volume changes before `replacing`. From then on the services stay stopped until every volume is restored,
 or has its earlier data again.
 """
 
@@ -31,7 +31,9 @@ CANCELLED = "the stack was removed meanwhile"
 
 
 def relocated(state: ClusterState, data: ReleaseData) -> ReleaseData:
-    """Follow the replicated volumes that have failed over."""
+    """Return `data` with the restores of each replicated volume directed to the node where it is
+    now active.
+    """
 
     def follow(restore: VolumeRestore) -> VolumeRestore:
         replicated = replicas.active(state, restore.name)
@@ -41,7 +43,7 @@ def relocated(state: ClusterState, data: ReleaseData) -> ReleaseData:
 
 
 def due(state: ClusterState, data: ReleaseData) -> list[VolumeRestore]:
-    """Return the restores of the next attempt. What was on a removed node cannot be put back."""
+    """Return the restores of the next attempt. An undo leaves out the volumes of removed nodes."""
     if data.phase != "undoing":
         return list(data.volumes)
     written = {(one.name, one.target) for one in data.volumes if one.written}
@@ -55,7 +57,7 @@ def after_error(state: ClusterState, data: ReleaseData, error: ClusterError) -> 
     if not written:
         return replace(data, phase="failed")
     remaining = tuple(one for one in data.volumes if one.target in state.nodes)
-    if data.skips_snapshot:  # there is no way back
+    if data.skips_snapshot:  # no snapshot exists to undo the restore with
         return replace(data, volumes=remaining)
     if isinstance(error, Unavailable) and remaining == data.volumes:
         return data
@@ -69,7 +71,8 @@ def _advance(
     if stored is None or not stored.awaits_data:
         raise NotFound("the rollback has ended")
     if stored.data and stored.data.phase == "undoing" and command.data.phase not in ("undoing", "failed"):
-        raise FailedPrecondition(stored.data.error)  # it was cancelled, which the leader's loop learns so
+        # The release was cancelled. This error is how the leader's loop learns of that.
+        raise FailedPrecondition(stored.data.error)
     ledger = Ledger(now, state)
     release = replace(stored, data=command.data)
     if command.data.phase == "failed" and command.data.creates:
@@ -121,7 +124,8 @@ def _cancel(now: int, state: ClusterState, command: CancelRelease) -> Admitted:
 def scope_of(state: ClusterState, release: Release, restores: Iterable[VolumeRestore]) -> SnapshotScope:
     """Return the scope of the snapshot that keeps what a release replaces.
 
-    It names the stack if it has all of the stack's data, or if no ID is recorded by which to find it.
+    The scope names the stack if the snapshot has all of the stack's data, or if the release records no
+    snapshot ID by which to find the snapshot.
     """
     keys = tuple((one.name, one.target) for one in restores)
     is_whole = coverage.is_whole(state, release.stack, keys)
@@ -132,7 +136,10 @@ def scope_of(state: ClusterState, release: Release, restores: Iterable[VolumeRes
 
 
 def outdated_checkpoints(now: int, state: ClusterState, restores: Iterable[VolumeRestore]) -> Iterator[Put]:
-    """End the checkpoints of volumes that go back. Restoring one afterwards would mix two times."""
+    """Discard the checkpoints of the volumes that are being restored.
+
+    Putting such a checkpoint back afterwards would mix data from two points in time.
+    """
     names = {one.name for one in restores}
     for checkpoint in state.checkpoints:
         if checkpoint.has_copy and names.intersection(checkpoint.volumes):
@@ -140,7 +147,7 @@ def outdated_checkpoints(now: int, state: ClusterState, restores: Iterable[Volum
 
 
 def _halts(state: ClusterState, release: Release, data: ReleaseData) -> Iterator[Put]:
-    """Halt the stack or the service, and the other services that use its volumes. Raises ClusterError."""
+    """Stop the stack or the service, and the other services that use its volumes. Raises ClusterError."""
     names = history.service_names(state, release.stack)
     if release.returns_one_service:
         names = {step.service_name for step in steps.decode(release.steps)}

@@ -1,4 +1,4 @@
-"""`service restore`: the release that returns one service and all that it writes to."""
+"""`service restore`: the release that restores one service, with all the data that it writes to."""
 
 from swarmpy.features.data_rollback.plan import choice
 from swarmpy.features.data_rollback.plan.choice import Choice
@@ -39,7 +39,7 @@ def from_checkpoint(state: ClusterState, service: Service) -> tuple[Choice, str]
 
 
 def _entry(state: ClusterState, checkpoint: Checkpoint, name: str) -> SavedVolume:
-    """Describe a volume as the repository has it, or else its local copy."""
+    """Return a volume's entry: the checkpoint's copy in the repository, or else its local copy."""
     local = VolumeRestore(id="", snapshot="", taken_at=checkpoint.taken_at, copy=checkpoint.number)
     source = next((one for one in checkpoint.stored if one.name == name), local)
     return SavedVolume(
