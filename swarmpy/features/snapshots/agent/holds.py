@@ -14,7 +14,10 @@ GONE = "its local copy was replaced, or removed because the disk was full"
 
 
 async def claim(live: LiveVolumes, volume: LocalVolume, holds: Holds, own: int = 0) -> bool:
-    """Return whether the copy may be changed, and if so, delete its record. The caller has its lock."""
+    """Return whether the volume's copy may be changed, and if so, delete the record that holds it.
+
+    The caller must hold the copy's lock.
+    """
     record = await live.read_record(volume)
     if record is None:
         return True
@@ -25,7 +28,10 @@ async def claim(live: LiveVolumes, volume: LocalVolume, holds: Holds, own: int =
 
 
 async def is_intact(live: LiveVolumes, volume: LocalVolume, number: int) -> bool:
-    """Return whether the copy is the complete one with this number. Any change first alters the record."""
+    """Return whether the volume's copy is complete and has this number.
+
+    The record is proof of that, because whatever changes a copy alters its record first.
+    """
     return await live.read_record(volume) == CopyRecord(number=number, state="complete")
 
 
@@ -47,7 +53,7 @@ async def sweep(live: LiveVolumes, volume: LocalVolume, holds: Holds) -> None:
 
 
 async def last_pass(live: LiveVolumes, volumes: Sequence[LocalVolume]) -> None:
-    """Make the copies of volumes that no container uses exact."""
+    """Make the copies exactly equal to their volumes, which no container may be using."""
     async with live.freeze(volumes, (), MAX_PASS_TIME) as freeze:
         await freeze.begin()
         await freeze.copy()

@@ -36,7 +36,8 @@ async def restore_volume(
     if folder := await _folder_of(volumes, target):
         await live.binds.check_target(replace(target, name=folder))
         if not is_path(target.name):
-            await live.binds.define(target)  # so that a snapshot can keep what the folder has
+            # Create the volume first, so that a snapshot can keep the folder's present files.
+            await live.binds.define(target)
     else:
         await check_target(volumes, target, idle=False)
     async with volumes.stage(target.size) as staged:
@@ -81,7 +82,10 @@ async def _require_no_writer(live: LiveVolumes, name: str, folder: str) -> None:
 
 
 async def write_back(volumes: Volumes, live: LiveVolumes, channel: Channel, params: WriteBackParams) -> None:
-    """Give a volume the files of its held copy if the manager says so. The copy stays as it is."""
+    """Overwrite a volume with the files of its held copy once the manager commits.
+
+    The copy is not changed.
+    """
     target = params.target
     async with _held_copy(volumes, live, params):
         await channel.send({"ready": True})
@@ -100,7 +104,10 @@ async def write_back(volumes: Volumes, live: LiveVolumes, channel: Channel, para
 async def _held_copy(
     volumes: Volumes, live: LiveVolumes, params: WriteBackParams
 ) -> AsyncIterator[LocalVolume]:
-    """Yield the volume, and keep its copy during the block. Raises FailedPrecondition if that is gone."""
+    """Yield the volume, and keep its held copy during the block.
+
+    Raises FailedPrecondition if the copy is gone.
+    """
     name = params.target.name
     async with AsyncExitStack() as stack:
         if is_path(name):

@@ -1,7 +1,7 @@
 """Stream handlers that store this node's volumes in a repository (model/streams/snapshots.py).
 
-A volume that nothing has written to for a while is read directly, and checked afterwards. One in use is
-copied locally, the last changes with its writers frozen, and restic reads the copy. A freeze therefore never
+A volume that nothing has written to for a while is read directly, and checked afterwards. A volume in use is
+copied locally, with its writers frozen for the last pass, and restic reads the copy. A freeze therefore never
 waits for the repository, unless no copy fits: then restic makes the passes itself.
 """
 
@@ -53,8 +53,8 @@ QUIET_TIME = 60.0
 MEASURE_TIMEOUT = 300.0
 MAX_PASSES = 3
 SHORT_PASS = 3.0
-"""Passes before the freeze are repeated while one takes more than this many seconds, and less than half
-the time of the one before.
+"""A pass before the freeze is repeated if it took at least this many seconds, and less than half as long as
+the previous pass.
 """
 FIRST_BACKOFF, MAX_BACKOFF = 1.5 * 3600, 23 * 3600.0
 """Seconds without a scheduled freeze after one has timed out. They double each time."""
@@ -82,7 +82,10 @@ class SnapshotStreams:
         self._live = live
         self._restic = restic
         self._timeouts: dict[Hashable, _Timeout] = {}
-        """By the volumes and the settings that their freeze depends on, until a snapshot of them succeeds."""
+        """The freezes that timed out, by their volumes and settings.
+
+        An entry stays until such a snapshot succeeds.
+        """
         self._last_fingerprints: dict[str, str] = {}
 
     async def probe(self, channel: Channel, params: ss.ProbeParams) -> None:
@@ -130,7 +133,7 @@ class SnapshotStreams:
                     found.append(await self._live.binds.find(path, measure=measure))
             except TimeoutError:  # it has millions of files, or its disk hangs
                 found.append(LocalVolume(name=path, size=MAX_BIND_BYTES + 1))
-            except VolumeError:  # reading it will fail too, and say why
+            except VolumeError:  # reading it will fail too, and report why
                 found.append(LocalVolume(name=path))
         return ss.BindsReply(list(filter(None, found)))
 
@@ -190,7 +193,7 @@ class SnapshotStreams:
             yield volumes
 
     async def _store_copies(self, channel: Channel, receive: Receive, params: ss.SaveParams) -> ss.SaveReply:
-        """Store held copies. No other request waits for this, since the repository may be slow."""
+        """Store held copies. This takes no copy locks, so that a slow repository delays no other request."""
         failed: dict[str, str] = {}
         async with self._found(params.volumes, failed) as volumes:
             outcomes = await _Save(self._live, self._restic, params, channel, receive, {}).store(volumes)
@@ -202,7 +205,8 @@ class SnapshotStreams:
             slow = []
             while len(volumes) > 1 and (timeout := self._recent_timeout(params, volumes)):
                 sizes = [await self._volumes.size(volume) for volume in volumes]
-                largest = volumes.pop(sizes.index(max(sizes)))  # the others may be in time
+                # Leave out the largest volume, so that the freeze of the others may end in time.
+                largest = volumes.pop(sizes.index(max(sizes)))
                 slow.append(ss.Outcome(name=largest.name, error=timeout.error, too_slow=True))
             began = self._live.cpu_time()
             save = _Save(self._live, self._restic, params, channel, receive, self._last_fingerprints)
@@ -225,7 +229,10 @@ class SnapshotStreams:
 
     @contextmanager
     def _backing_off(self, params: ss.SaveParams, volumes: list[LocalVolume]) -> Iterator[None]:
-        """Repeat the error of a freeze that has timed out lately, in place of a scheduled attempt."""
+        """Skip a scheduled attempt if the same freeze timed out recently, and raise that error again.
+
+        If the block's own freeze times out, record that and extend the backoff.
+        """
         now = asyncio.get_running_loop().time()
         key = _freeze_key(params, volumes)
         last = self._timeouts.get(key)
@@ -251,7 +258,7 @@ def _freeze_key(params: ss.SaveParams, volumes: list[LocalVolume]) -> Hashable:
 
 @contextmanager
 def _noting(failed: dict[str, str], name: str) -> Iterator[None]:
-    """Note the block's error as that of one volume, so that the others go on."""
+    """Record the block's VolumeError in `failed` under `name`, so that the other volumes can go on."""
     try:
         yield
     except DisturbedError:
@@ -263,7 +270,7 @@ def _noting(failed: dict[str, str], name: str) -> Iterator[None]:
 async def _serve[R: msgspec.Struct](
     call: NodeCall[Any, R], channel: Channel, run: Callable[[Receive], Coroutine[None, None, R]]
 ) -> None:
-    """Reply with the result of `run`, or stop that as soon as the manager closes the stream."""
+    """Run `run` and reply with its result. Cancel it as soon as the manager closes the stream."""
     inbox: asyncio.Queue[Body] = asyncio.Queue(maxsize=2)
 
     async def receive() -> NoReturn:
@@ -305,7 +312,7 @@ class _Save:
         self._fingerprints: dict[str, str] = {}
         """The fingerprint of each volume that is read as unchanged."""
         self._last_fingerprints = last_fingerprints
-        """By volume, from its last snapshot. They are "" unless it was quiet then."""
+        """By volume, the fingerprint at its last snapshot, or "" if the volume was not quiet then."""
         self._quiet: dict[str, str] = {}
         """The fingerprints that will show any later change, by volume."""
         self._unmounted: set[str] = set()
@@ -317,7 +324,10 @@ class _Save:
         """The CPU seconds that the node spent on the stack's other volumes while this waited for them."""
 
     async def run(self, volumes: list[LocalVolume], failed: dict[str, str]) -> list[ss.Outcome]:
-        """Return each volume's outcome, or put its error in `failed`. One that concerns all is raised."""
+        """Return each volume's outcome, or put its error in `failed`.
+
+        An error that concerns all is raised.
+        """
         writers = await self._live.writers(self._params.volumes)
         deadline = asyncio.get_running_loop().time() + self._params.command_timeout
         for writer in writers:
@@ -363,7 +373,10 @@ class _Save:
         return [await self._checked(*pair) for pair in zip(volumes, outcomes, strict=True)]
 
     async def store(self, volumes: list[LocalVolume]) -> list[ss.Outcome]:
-        """Store the volumes' held copies. One counts only if it was held before and after it was read."""
+        """Store the volumes' held copies.
+
+        An upload is valid only if its copy was held both before and after it.
+        """
         await self._skip_freeze()
         outcomes = []
         for volume in volumes:
@@ -396,7 +409,8 @@ class _Save:
         running = asyncio.create_task(self._live.run_command(writer, command))
         try:
             async with asyncio.timeout_at(deadline):
-                for minutes in count():  # the leader gives up on a node that is silent
+                # Report every minute, because the leader gives up on a node that sends no progress.
+                for minutes in count():
                     elapsed = f" ({minutes}m)" if minutes else ""
                     self._report(f"running the snapshot command in {writer.name}{elapsed}")
                     if (await asyncio.wait([running], timeout=60))[0]:
@@ -412,8 +426,10 @@ class _Save:
         running.result()
 
     async def _choose_method(self, volume: LocalVolume, *, in_use: bool) -> None:
-        """Changing between a volume and its copy makes restic read every file. One with a copy is therefore
-        not read directly, unless it is as at its last snapshot, which then serves again.
+        """Choose whether the volume is read directly, or from its local copy after a freeze.
+
+        Switching between a volume and its copy makes restic read every file. A volume that has a copy is
+        therefore read directly only if it is unchanged since its last snapshot, which is then reused.
         """
         name = volume.name
         if name in self._methods:  # its snapshot command has run
@@ -449,7 +465,7 @@ class _Save:
             previous = seconds
 
     async def _live_pass(self, volume: LocalVolume) -> None:
-        """Update the volume's copy or, if that does not fit, what the repository has of it."""
+        """Make one pass while the writers run: update the local copy, or upload directly if no copy fits."""
         if self._methods[volume.name] == ss.FREEZE:
             doing = f"copying {volume.name}"
             self._report(doing)
@@ -514,7 +530,8 @@ class _Save:
         saved_as = partial(ss.Outcome, name=volume.name, fingerprint=fingerprint)
         if parent is not None and fingerprint and parent.fingerprint == fingerprint:
             return saved_as(restic_id=parent.restic_id, method=parent.method, size=parent.size)
-        # What was read during writes may be older than its timestamps say.
+        # The parent is reused only if its method matches, because a file that was read during writes may be
+        # older than its timestamps say.
         usable = parent is not None and (parent.method == method or {parent.method, method} == _EXACT)
         node_tag = f"node={params.node_name}".replace(",", "_")
         self._report(f"storing {volume.name}")
@@ -541,7 +558,7 @@ class _Save:
         )
 
     async def _checked(self, volume: LocalVolume, outcome: ss.Outcome) -> ss.Outcome:
-        """Withdraw the outcome of a volume that was read as unchanged, and has changed."""
+        """Turn the outcome into an error if the volume was read as unchanged, but has changed since."""
         if outcome.error or volume.name not in self._fingerprints:
             return outcome
         started = volume.name in self._unmounted and await self._live.writers([volume.name])

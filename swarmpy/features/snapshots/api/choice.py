@@ -1,4 +1,4 @@
-"""Finds the data that a request to restore a volume names, in the repositories."""
+"""Searches the repositories for the data that a request to restore a volume names."""
 
 from collections.abc import Sequence
 
@@ -56,7 +56,10 @@ class Chooser:
         return self._access.narrowed(found)
 
     async def entry(self, state: ClusterState, manifest: Manifest, target: str) -> SavedVolume:
-        """Return the manifest's entry for the volume, which goes to the node with the ID `target`, if any."""
+        """Return the manifest's entry for the volume.
+
+        `target` is the ID of the node to restore it on, or "".
+        """
         wanted = self._wanted
         try:
             entry = sources.choose_entry(state, manifest, wanted.name, source=wanted.source, target=target)
@@ -87,7 +90,9 @@ class Chooser:
                 raise choice.refusal(self._state, self._wanted, manifest, entry, parts)
 
     async def _repeating(self, key: str) -> Manifest | None:
-        """Return the last manifest that repeats the volume's entry of a snapshot that has expired."""
+        """Return the last manifest that repeats the volume's entry from the expired snapshot
+        `key`, or None.
+        """
         name = stored_name(self._wanted.name)
         for repository, listing in await own_listings(self._restic, self._state, self._cluster_id):
             for item in reversed(manifests(listing)):
@@ -100,7 +105,10 @@ class Chooser:
         return None
 
     async def _parts(self, *known: SavedVolume) -> list[Part]:
-        """Return the parts that can be restored. Where tags list none, only the `known` entries count."""
+        """Return the parts that the user can restore.
+
+        If a manifest's tags list no parts, only its entries in `known` are found.
+        """
         found = set[Part]()
         for _, listing in await own_listings(self._restic, self._state, self._cluster_id):
             erased = erased_ids(listing)

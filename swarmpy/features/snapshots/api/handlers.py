@@ -28,7 +28,10 @@ lazy from swarmpy.features.snapshots.streams.volume_repositories import VolumeRe
 
 
 class SnapshotsApi:
-    """Handlers for /swarmpy/v1/snapshots. Each imports what it needs, because most nodes never serve one."""
+    """Handlers for /swarmpy/v1/snapshots.
+
+    Their modules are imported lazily, because most nodes never serve such a request.
+    """
 
     def __init__(self, context: ApiContext, restic: Callable[[], Restic]) -> None:
         self._context = context
@@ -129,7 +132,10 @@ class SnapshotsApi:
         return render.json_response(snapshots.snapshot(item))
 
     async def list_snapshots(self, request: web.Request) -> web.Response:
-        """List the snapshots in the repository and the recent attempts. `error` says if it is unreachable."""
+        """List the snapshots in the repository and the recent attempts.
+
+        `error` in the reply says why the repository could not be read.
+        """
         state = await self._context.unfiltered_control().read_state()
         found: list[ResticSnapshot] = []
         problem = ""

@@ -25,7 +25,7 @@ from swarmpy.state.cluster_state import ClusterState
 class Finder:
     """Serves one request. `at` and `span` are as for `find_manifest`. All methods raise ClusterError.
 
-    It checks no permission: see `Access`. It advises only snapshots that `user` may restore.
+    It checks no permission: see `Access`. Its advice names only snapshots that `user` may restore.
     """
 
     def __init__(
@@ -53,12 +53,16 @@ class Finder:
         earlier = await self.earlier(newest)
         entries = moments.together(newest, moments.of_stack(state, stack, earlier) if earlier else {})
         if (key := moments.snapshot_of(entries)) not in ("", manifest.id):
-            with suppress(NotFound):  # it has expired, and a later manifest repeats its entries
+            # The snapshot may have expired, while a later manifest repeats its entries.
+            with suppress(NotFound):
                 manifest = await self._read(key)
         return await self._advised(moments.at(state, stack, manifest, entries, newest), names)
 
     async def snapshots(self, stack: str, keys: Sequence[str]) -> moments.Moment:
-        """Return the stack as of a snapshot, also one that is still local. Further IDs are parts of it."""
+        """Return the stack as of the snapshot `keys[0]`, which may still be only in local copies.
+
+        Any further IDs in `keys` are other parts of the same snapshot.
+        """
         state = self._state
         names = {name for name, _ in data_of(state, history.service_names(state, stack))}
         first, *others = [part for key in keys for part in await self._parts(key)]
@@ -69,7 +73,10 @@ class Finder:
         return await self._advised(moments.at(state, stack, manifest, entries, entries), names)
 
     async def _parts(self, key: str) -> list[Manifest]:
-        """Return a snapshot, and those into which `uploads.split` has put the copies stored later."""
+        """Return a snapshot's manifest, and the manifests of its copies that were stored later.
+
+        `uploads.split` puts those copies into snapshots of their own.
+        """
         for run in self._state.snapshots:
             if run.local_keys and run.id.startswith(key):
                 return [local_copies.manifest_of(self._state, run)]
@@ -85,9 +92,10 @@ class Finder:
         return dataclasses.replace(moment, advice=await self._nearest(moment.manifest, names))
 
     async def latest(self, names: Collection[str] = ()) -> Manifest:
-        """Return the last manifest up to the time, for a request for the volumes `names`.
+        """Return the last manifest up to the requested time, for a request for the volumes `names`.
 
-        An ID, or the very second that listings show, gives only what that snapshot stored itself.
+        If the request gives an ID, or the exact second that listings show, the manifest has only the volumes
+        that this snapshot stored itself.
         """
         at = self._at
         found = await self._read(at, names)
@@ -98,7 +106,7 @@ class Finder:
         return replace(found, volumes=own) if is_exact else found
 
     async def earlier(self, entries: moments.Entries) -> Manifest | None:
-        """Return the manifest that may have these volumes as of one instant."""
+        """Return the earlier manifest that may have all these volumes as of one instant, or None."""
         key = moments.earlier_snapshot(entries)
         try:
             return await self._read(key) if key else None

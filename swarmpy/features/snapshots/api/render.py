@@ -44,7 +44,7 @@ def settings(now: int, state: ClusterState, item: SnapshotSettings) -> Json:
 
 
 def snapshot(item: Snapshot) -> Json:
-    """Render a snapshot or a verification. One whose copies wait on their nodes has not failed yet."""
+    """Render a snapshot or a verification. A snapshot whose copies await upload is `local`, not `failed`."""
     own = (one.taken_at for one in item.volumes if one.local or one.snapshot_id == item.id[:SHORT_ID_LENGTH])
     return {
         "id": item.id,
@@ -85,7 +85,8 @@ def snapshot(item: Snapshot) -> Json:
 
 def _scope(scope: SnapshotScope) -> Json:
     names = sorted({name for name, _ in scope.volumes})
-    is_checkpoint = scope.reason == "release" and not scope.release  # it has only one service's data
+    # A checkpoint's snapshot has only one service's data, so it is shown without a stack.
+    is_checkpoint = scope.reason == "release" and not scope.release
     stack = "" if is_checkpoint else scope.stack
     return {"reason": scope.reason, "stack": stack, "release": scope.release or None, "volumes": names}
 
@@ -111,8 +112,8 @@ def listing(
     """Render the recent runs and the manifests in the repository, oldest first. With `stack`, render only
     those with its data, and the `commands` that return to each.
 
-    `found` is the repository's listing, or None if it could not be read. With one, runs whose manifest is
-    gone are left out. `gone` has the short IDs of the restic snapshots that were erased or lost.
+    `found` is the repository's listing, or None if it could not be read. If there is a listing, runs whose
+    manifest is gone are left out. `gone` has the short IDs of the restic snapshots that were erased or lost.
     """
     runs = {item.id: item for item in state.snapshots if not item.erases}
     stored = {"".join(item.values("snapshot")): item for item in found or () if MANIFEST in item.tags}
@@ -148,7 +149,7 @@ def listing(
 
 
 def _taken_at(parts: Iterable[Part]) -> Json:
-    """A snapshot is shown with the time of its data, as in the commands that restore it."""
+    """Return the time of a snapshot's newest data, which is the time that restore commands show too."""
     times = [part.taken_at for part in parts]
     return {"taken_at": timestamp(max(times))} if times else {}
 
@@ -170,7 +171,10 @@ def _from_tags(key: str, manifest: ResticSnapshot) -> Snapshot:
 
 
 def _own_part(access: Access, run: Snapshot, manifest: ResticSnapshot | None) -> Snapshot | None:
-    """Return what a deployer sees of a run, or None if it concerns only others. Errors may name others."""
+    """Return what a deployer may see of a run, or None if the run concerns only other users' data.
+
+    Errors are removed, because they may name other users' volumes.
+    """
     assert access.user is not None
     stored = manifest.own_parts if manifest else []
     own = list(filter(access.allows_part, stored))
@@ -197,7 +201,7 @@ def _own_part(access: Access, run: Snapshot, manifest: ResticSnapshot | None) ->
 
 
 def volumes(now: int, state: ClusterState, access: Access) -> dict[Key, Json]:
-    """Render the last good snapshot of each volume, also of those that are gone, as a deployer may have it.
+    """Render the last good snapshot of each volume that the user may see, including removed volumes.
 
     Only admins get the errors.
     """
@@ -206,11 +210,12 @@ def volumes(now: int, state: ClusterState, access: Access) -> dict[Key, Json]:
     for key, item in status.protections(now, state).items():
         entry = item.entry
         health = item.health
-        is_only_listed = access.lists_folder(key[0], entry.taken_at or now)  # it returns with its stack
+        # A deployer restores a folder only together with its stack, so the folder gets no command.
+        is_only_listed = access.lists_folder(key[0], entry.taken_at or now)
         if not (is_only_listed or access.allows_status(entry)):
             if not (access.owns(key[0]) and state.volume_on(*key)):
                 continue
-            if entry.taken_at:  # it is of another volume with that name
+            if entry.taken_at:  # the snapshot is of another volume with the same name
                 entry = replace(entry, taken_at=0, restic_id="", size=0, space=0)
                 health = "pending"
         has_command = entry.taken_at and not is_only_listed
@@ -226,7 +231,9 @@ def volumes(now: int, state: ClusterState, access: Access) -> dict[Key, Json]:
 
 
 def for_deployer(listed: Json) -> Json:
-    """Return a listing without the settings and the error, which may name others."""
+    """Return a listing for a deployer, with most settings and the error hidden: they may name
+    others' data.
+    """
     return listed | {
         "settings": listed["settings"] and {key: listed["settings"][key] for key in ("suspended", "overdue")},
         "error": listed["error"] and HIDDEN_CAUSE,

@@ -1,7 +1,7 @@
 """Empties a service's unnamed volumes, after a snapshot (see plan/volume_lifecycle/renewal.py).
 
 Nothing changes until one command gives each volume a restore without files. The leader finishes those
-whatever interrupts it, and the tasks wait for all of them.
+restores despite any interruption, and the tasks wait for all of them.
 """
 
 from collections.abc import Sequence
@@ -61,7 +61,7 @@ class RenewalApi:
             await audit(request, service=seen.name)
             stack = history.stack_of(seen)
             if len(needed) < 2 or history.latest(state, stack) is None:
-                stack = ""  # a restore then undoes it, which stops no other service
+                stack = ""  # A volume restore can then undo the renewal, and stops no other service.
             scope = SnapshotScope(reason="replaced", stack=stack, volumes=tuple(sorted(needed)))
             notes = await self._empty(control, state, [volume for volume, _ in found], scope)
         reply = {"paths": sorted({mount.target for _, mount in found})}
@@ -70,13 +70,17 @@ class RenewalApi:
     async def _empty(
         self, control: ControlPlane, state: ClusterState, volumes: Sequence[Volume], scope: SnapshotScope
     ) -> list[str]:
-        """Return the lines with the commands that undo the renewal. Raises ClusterError."""
+        """Snapshot and empty the volumes, and return the lines that say how to undo that.
+
+        Raises ClusterError.
+        """
         holder = self._context.new_id()
         names: dict[str, tuple[str, ...]] = {}
         for volume in volumes:
             node = _usable_node(state, volume)
             async with open_import(control.open_stream, node, ImportParams(name=volume.name, overwrite=True)):
-                names[node.id] = (*names.get(node.id, ()), volume.name)  # the node has room to replace it
+                # Opening the import has shown that the node has room to replace the volume.
+                names[node.id] = (*names.get(node.id, ()), volume.name)
         async with AsyncExitStack() as stack:
             filled = set[Key]()
             for node_id, own in names.items():

@@ -231,7 +231,7 @@ class RestoresApi:
         at = _time(request)
         span = _span(request)
         given = parse_repository(await body.read_required_object(request))
-        # Built-in snapshots come from a worker that has survived, and so may others.
+        # Built-in snapshots are restored on a worker that has survived, so other nodes may have survived too.
         grace = backup.grace_period(request, default=DEFAULT_GRACE if given.is_built_in else 0)
         local = self._context.local.view()
         if not dry_run and local.state != "inactive" and (local.is_manager or not given.is_built_in):
@@ -347,7 +347,10 @@ def _without_snapshot(command: RestoreVolumes) -> RestoreVolumes:
 def _warnings(
     manifest: Manifest, entry: SavedVolume, commands: list[RestoreVolumes], *, chosen: bool
 ) -> Iterator[str]:
-    """Unless the user has `chosen` the entry, name the other copies of its data."""
+    """Yield the warnings about a restore.
+
+    Unless the user has `chosen` the entry, they name its other copies.
+    """
     restored = {restore.snapshot for command in commands for restore in command.restores.values()}
     times = {one.taken_at for one in manifest.volumes if one.restic_id in restored}
     if len(times) > 1:

@@ -71,7 +71,8 @@ def updated(
     if repository.is_built_in:
         initial = built_in_snapshots(now, repository)
     base = old or initial
-    if base.repository.is_built_in != repository.is_built_in:  # each kind has defaults of its own
+    # Built-in and external repositories have different default schedules and retention.
+    if base.repository.is_built_in != repository.is_built_in:
         base = replace(base, schedule=initial.schedule, keep=initial.keep)
     names = (
         "schedule",
@@ -112,7 +113,8 @@ async def configure(context: ApiContext, restic: Restic, update: Update, request
         if is_new and not update.force:
             await _refuse_own_disk(restic, state, new.repository)
         result = await _test(context, restic, state, new.repository, may_create=is_new)
-        if result["created"] and update.keep is None and not new.keep:  # otherwise it would fill its storage
+        # Without a retention policy, a new repository would fill its storage.
+        if result["created"] and update.keep is None and not new.keep:
             new = replace(new, keep=NEW_REPOSITORY_KEEP)
     if result["failed"] and not update.force:
         raise HttpError(
@@ -168,7 +170,7 @@ async def _test(
 ) -> dict[str, Any]:
     """Test the repository from this manager and the nodes, and create it if it is missing and `may_create`.
 
-    A repository in use is never created again: it may be missing only because its mount is.
+    A repository in use is never created again: it may be missing only because its file system is not mounted.
     """
     created = False
     managers = [node for node in state.nodes if node.role is Role.MANAGER]
@@ -181,7 +183,7 @@ async def _test(
         except ResticError as error:
             if not (error.missing and may_create):
                 raise
-            with suppress(ResticError):  # the steps below say better what is wrong
+            with suppress(ResticError):  # the steps below give a more precise error
                 await restic.gateway.discard_unfinished(repository)
             await restic.init(repository)
             created = True

@@ -44,12 +44,14 @@ async def find_manifest(
     names: Collection[str] = (),
     state: ClusterState | None = None,
 ) -> Manifest:
-    """Return the latest snapshot of a cluster, or of the only one, that had ended by the time `at` (ns).
-    A later one counts too if it began, read a volume or ended in the `span` seconds up to `at`, because
-    commands show those times. A text is the start of a snapshot's ID.
+    """Return the manifest of the latest snapshot that had ended by the time `at` (ns).
 
-    A snapshot that has one of the volumes `names`, and that listings show with the second `at`, comes first.
-    Only that or its ID finds one of replaced data.
+    The snapshot is of the cluster `cluster_id`, or of the repository's only cluster. A later snapshot also
+    qualifies if it began, read a volume or ended in the `span` seconds up to `at`, because commands show
+    those times. If `at` is a string, it is the start of a snapshot's ID.
+
+    A snapshot is preferred if it has one of the volumes `names`, and listings show it with the second `at`. A
+    snapshot of replaced data is found only in that way, or by its ID.
 
     `state` is as for `read_manifest`. Raises ClusterError or ResticError.
     """
@@ -91,7 +93,10 @@ def _started_at(item: ResticSnapshot) -> int:
 
 
 async def wait_until_stored(control: ControlPlane, key: str, emit: Emit) -> ClusterState:
-    """Return the state once the snapshot whose ID begins with `key` has ended. A release prints it sooner."""
+    """Return the state once the snapshot whose ID begins with `key` has ended.
+
+    A release prints its snapshot's ID before the snapshot is stored, so a user can ask for it that early.
+    """
 
     def is_running() -> bool:
         return bool(key) and any(run.id.startswith(key) and not run.ended for run in state.snapshots)
@@ -112,7 +117,7 @@ async def find_own_manifest(
     span: int,
     names: Collection[str] = (),
 ) -> Manifest:
-    """As `find_manifest`, in the repository in use and in the built-in one that it has replaced."""
+    """Like `find_manifest`, but search both the current repository and the built-in one that it replaced."""
     found = []
     errors: list[Exception] = []
     for repository in repositories(state):
@@ -121,7 +126,7 @@ async def find_own_manifest(
         except (NotFound, InvalidArgument) as error:
             errors.append(error)
         except ResticError:
-            if not found:  # a newer snapshot may be in it
+            if not found:  # the unreadable repository may have a newer snapshot
                 raise
     if not found:
         raise errors[-1] if errors else FailedPrecondition(NOT_CONFIGURED)
@@ -131,7 +136,10 @@ async def find_own_manifest(
 async def own_listings(
     restic: Restic, state: ClusterState, cluster_id: str
 ) -> list[tuple[Repository, list[ResticSnapshot]]]:
-    """List the repositories that answer, for advice. `find_own_manifest` has looked in all."""
+    """List the repositories, and skip any that fail.
+
+    That is enough for advice, because `find_own_manifest` has already searched all of them.
+    """
     found = []
     for repository in repositories(state):
         try:
@@ -143,7 +151,10 @@ async def own_listings(
 
 
 def _named_manifest(error: IncompleteListingError, cluster_id: str, at: int | None) -> ResticSnapshot:
-    """Return the manifest that began at `at`. Which one is the latest is unknown, so the user must choose."""
+    """Return the readable manifest that began at `at`, from an incomplete listing.
+
+    Such a listing does not tell which snapshot is the latest, so the user must give an exact time.
+    """
     own = [item for item in manifests(error.readable) if not cluster_id or item.host == host_of(cluster_id)]
     own = [item for item in own if REPLACED not in item.tags]
     named = [item for item in own if at is not None and f"started={at // SECOND}" in item.tags]
@@ -159,8 +170,10 @@ def _named_manifest(error: IncompleteListingError, cluster_id: str, at: int | No
 
 
 async def run_request(control: ControlPlane, commands: Sequence[RestoreVolumes], emit: Emit) -> None:
-    """Submit a request's restores in turn, and return once their tasks run. One that is submitted does not
-    depend on this. Raises ClusterError, which says whether the data has changed.
+    """Submit a request's restores one after the other, and return once their tasks run.
+
+    A submitted restore continues even if this function is cancelled. Raises ClusterError, which says whether
+    the data has changed.
     """
     follower = _Follower(control, await control.read_state(), emit)
     restored = [volume for command in commands for volume in await follower.follow(command)]
@@ -186,7 +199,7 @@ def _live_slots(state: ClusterState, names: tuple[str, ...], node_id: str) -> in
 
 
 class _Follower:
-    """Shows the progress of one request, and each volume's way back before its data changes."""
+    """Shows the progress of one request, and each volume's undo command before its data changes."""
 
     def __init__(self, control: ControlPlane, state: ClusterState, emit: Emit) -> None:
         self._control = control
@@ -218,7 +231,10 @@ class _Follower:
         return restored
 
     async def _read_state(self) -> ClusterState:
-        """Without a leader, go on with this manager's own state, which has the command."""
+        """Read the leader's state.
+
+        Without a leader, use this manager's own, which already has the command.
+        """
         try:
             return await self._control.read_state()
         except Unavailable:

@@ -68,7 +68,7 @@ MAX_PROGRESS_LENGTH = 200
 MAX_CLEANUP_WAIT = 30.0
 """Seconds to wait for the nodes to remove unused local copies. The next snapshot removes the rest."""
 MAX_TURN_WAIT = 60.0
-"""Seconds that a scheduled snapshot waits for another one of the same volumes, before it leaves them out."""
+"""Seconds that a scheduled snapshot waits for another snapshot of the same volumes, before it skips them."""
 MAX_SILENCE = 1800.0
 """Seconds without progress after which a node fails, so that its hung disk cannot block all snapshots."""
 
@@ -89,7 +89,7 @@ class Resources:
 
 
 class Capture:
-    """One attempt at the snapshot `run` of `state`. It keeps what each node is doing in `activities`."""
+    """One attempt at the snapshot `run` of `state`. It records what each node is doing in `activities`."""
 
     def __init__(
         self,
@@ -112,7 +112,9 @@ class Capture:
         self._busy = defaultdict[str, asyncio.Lock](asyncio.Lock)
         """By node ID. A node works on one stack or group at a time, apart from snapshot commands."""
         self._freezing = defaultdict[str, asyncio.Lock](asyncio.Lock)
-        """By service name. Replicas that have a group each are frozen in turn."""
+        """A lock for each service name, so that replicas in separate groups are frozen one after
+        the other.
+        """
         self._extended = set(run.required)
         """The volumes whose groups get the longer limit for their freeze."""
         self._paths = selection.bind_paths(state, settings)
@@ -196,7 +198,7 @@ class Capture:
         return {**listings, **problems}
 
     async def _with_folders(self, node: Node, listing: list[LocalVolume]) -> list[LocalVolume]:
-        """Return the node's volumes, with what it has at the folders that some are bound to."""
+        """Return the node's volumes, and add to each bound volume what the node finds at its folder."""
         bound = selection.bound_folders(self._state, self._run, node.id, listing)
         if not bound:
             return listing
@@ -209,12 +211,14 @@ class Capture:
         return [selection.with_folder(one, found.get(bound.get(one.name, ""))) for one in listing]
 
     async def _sources_on(self, node: Node) -> tuple[tuple[str, ...], dict[str, bool]]:
-        """Return the names of the node's volumes that may be stored, and the same for `bind_paths`."""
+        """Return the names of the node's volumes that may be stored, and the node's entries of
+        `bind_paths`.
+        """
         names = tuple(one.name for one in await find_volumes(self._resources.open_stream, node))
         return names, {path: limited for (path, key), limited in self._paths.items() if key == node.id}
 
     async def _measure_failed(self, results: Results) -> None:
-        """Ask for the sizes of the volumes that failed, which their risk states."""
+        """Ask the nodes for the sizes of the volumes that failed, which the risk about them reports."""
         failed = [key for key, outcome in results.outcomes.items() if outcome.error]
 
         async def ask(node: Node) -> str:
@@ -230,7 +234,10 @@ class Capture:
         return self._resources.state().nodes.get(node.id) or node
 
     async def _outlast_absence[T](self, node: Node, ask: Callable[[Node], Awaitable[T]]) -> T:
-        """Ask until the node answers, is removed, or is silent for `MAX_ABSENCE`. Raises ClusterError."""
+        """Ask until the node answers, is removed, or is unresponsive for `MAX_ABSENCE`.
+
+        Raises ClusterError.
+        """
         silent_since = self._resources.now()
         while True:
             try:
@@ -282,7 +289,8 @@ class Capture:
                 is_idle = (
                     entry.fingerprint and self._listed[entry.restic_id].time < self._run.started_at - DAY
                 )
-                method = ss.UNCHANGED if is_idle else entry.method  # which gives its copy up
+                # An idle volume changes to `UNCHANGED`, so that its local copy is removed.
+                method = ss.UNCHANGED if is_idle else entry.method
                 self._parents[entry.node_id][entry.name] = ss.Parent(
                     entry.restic_id, method, entry.fingerprint, entry.size
                 )
@@ -313,9 +321,9 @@ class Capture:
         del self._activities[""]
 
     async def _save_groups(self, groups: Sequence[selection.Group], results: Results) -> None:
-        """Store the groups as of one instant. Each has its own freezes, limits and errors.
+        """Store the groups as of one instant. Each group has its own freezes, limits and errors.
 
-        One that does not freeze in time for the others is then stored alone.
+        A group that does not freeze in time for the others is then stored alone.
         """
         for keys in map(selection.keys_of, groups):
             if self._extended.intersection(keys):
@@ -328,7 +336,8 @@ class Capture:
             ]
             parts = [part for own in by_group for part in own]
             instant = await self._attempt(parts)
-            if all(part.copied for part in parts):  # a release has begun, so there is no second chance
+            # A release has begun on these volumes, so their earlier data cannot be read again.
+            if all(part.copied for part in parts):
                 break
             for part in parts:
                 changing[part.node.id].update(one.name for one in part.outcomes if one.disturbed)
@@ -349,7 +358,7 @@ class Capture:
                 await self._save_groups([group], results)
 
     def _extend_freeze(self, group: list[Part]) -> bool:
-        """Give a scheduled snapshot a longer freeze if a brief one has timed out, and return whether to."""
+        """If a scheduled snapshot's brief freeze timed out, give the group a longer one and return True."""
         longer = freeze_timeout(self._settings, self._run, is_extended=True) / SECOND
         is_slow = any(one.too_slow for part in group for one in part.outcomes)
         if not (self._run.scheduled and is_slow and group[0].params.freeze_timeout < longer):
@@ -382,7 +391,11 @@ class Capture:
         return Part(node, params, grants, self._activities)
 
     def _may_skip_copy(self, key: Key) -> bool:
-        """Return whether a volume is stored directly if no copy fits. Only a release that needs it waits."""
+        """Return whether a volume may be uploaded directly if no local copy fits.
+
+        A release waits for such an upload only if it requires the volume. The built-in repository of a single
+        node is on the same disk, so it allows none.
+        """
         is_same_disk = self._repository.is_built_in and len(self._state.nodes) == 1
         return not is_same_disk and (key in self._run.required or not self._run.precedes_release)
 
@@ -402,8 +415,8 @@ class Capture:
     async def _attempt(self, parts: list[Part]) -> int:
         """Take the nodes through the steps together, and return an instant at which all were frozen.
 
-        A node that fails drops out, and the others go on. A group with a snapshot command waits for its
-        turn only once that has ended, so that a command that hangs keeps no other group from being read.
+        A node that fails drops out, and the others go on. A group with a snapshot command waits for its turn
+        only once the command has ended, so that a command that hangs keeps no other group from being read.
         """
         everywhere = partial(take_step, parts)
         preparing = defaultdict[str, asyncio.Lock](asyncio.Lock)
@@ -462,7 +475,7 @@ async def take_step(parts: list[Part], step: Callable[[Part], Awaitable[None]]) 
 
 
 class Part:
-    """The leader's end of one `SAVE` stream. It has a grant for each volume."""
+    """The leader's end of one node's `SAVE` stream. It has a repository grant for each volume."""
 
     def __init__(
         self, node: Node, params: ss.SaveParams, grants: Sequence[Grant], activities: dict[str, str]
@@ -477,20 +490,23 @@ class Part:
         self.outcomes: list[ss.Outcome] = []
         self.ended = False
         self.lost = False
-        """Whether it ended because the node could not be reached."""
+        """Whether this part ended because its node could not be reached."""
         self.was_late = False
-        """Whether it ended because the other parts could wait no longer for its freeze."""
+        """Whether this part ended because the other parts could wait no longer for its freeze."""
         self.copied = False
         """In a deferred save, whether the node reads only its local copies from now on."""
         self.failed: dict[str, str] = {}
-        """The errors of the volumes that it has given up by then, by name."""
+        """By name, the errors of the volumes that the node failed to copy in a deferred save."""
         self.frozen_for = 0
-        """How long its writers were frozen for those copies, in ns."""
+        """How long the volumes' writers were frozen for the copies of a deferred save, in ns."""
         self._exit = AsyncExitStack()
         self._stream: Stream
 
     async def take(self, step: Callable[[Part], Awaitable[None]]) -> None:
-        """Run a step. If it fails, so do the node's volumes, and the stream is closed, which thaws them."""
+        """Run a step.
+
+        If it fails, all volumes of this part fail, and closing the stream thaws their writers.
+        """
         try:
             await step(self)
         except (ClusterError, msgspec.ValidationError, TimeoutError) as error:
@@ -511,7 +527,10 @@ class Part:
         self._stream = await self._exit.enter_async_context(opening)
 
     async def needs_repository(self) -> bool:
-        """Wait until the node has done all that it can without a freeze, or asks for `admit` or `refuse`."""
+        """Wait until the node is ready to freeze, and return False, or until it asks to upload directly.
+
+        After True, the caller must answer with `admit` or `refuse`.
+        """
         message = await self._expect("ready", "direct")
         self._activities.pop(self._key, None)
         return "direct" in message
@@ -533,14 +552,20 @@ class Part:
         return {key: one.repository for key, one in self._access.items()}
 
     async def freeze(self, parents: dict[str, ss.Parent], *, alone: bool) -> None:
-        """Have the node freeze. Other nodes wait for it, frozen, for at most half of their limit."""
+        """Have the node freeze its writers.
+
+        Unless it is `alone`, it gets half of the freeze's time limit, because the other nodes wait for it
+        frozen.
+        """
         wanted = {name: parents[name] for name in self.params.volumes if name in parents}
         async with asyncio.timeout(None if alone else self.params.freeze_timeout / 2):
             await self._stream.send({"freeze": msgspec.to_builtins(wanted)})
             await self._expect("frozen")
 
     async def thaw(self) -> None:
-        """Let the node thaw once it has its copies, and wait for its next message, which follows that."""
+        """Let the node thaw once it has its copies, and wait for its next message, which it sends after the
+        thaw.
+        """
         await self._stream.send({"thaw": True})
         if self.params.deferred:
             message = await self._expect("copied")

@@ -1,7 +1,8 @@
 """Starts the scheduled snapshots, and carries out snapshots, retention and verifications one at a time.
 Snapshots that have a scope run beside those.
 
-A new leader begins an unfinished snapshot again. What the previous leader stored is not transferred twice.
+A new leader begins an unfinished snapshot again. Data that the previous leader stored is not transferred
+twice.
 """
 
 import asyncio
@@ -124,7 +125,7 @@ class SnapshotDriver:
         await self._leader.submit(StartSnapshot(snapshot=run))
 
     async def _supervise(self, run: Snapshot, settings: SnapshotSettings) -> None:
-        """Do the run's next stage, and stop that if the run is deleted with its repository's settings."""
+        """Run the next stage of `run`. Cancel it if the run is deleted, as when the repository is changed."""
         retain = partial(self._apply_retention, run, settings)
         stage = self._turns.if_alone(retain) if run.ended else self._carry_out(run, settings)
         await self._turns.unless(stage, lambda state: run.id not in state.snapshots)
@@ -181,7 +182,10 @@ class SnapshotDriver:
     async def _follow(
         self, run: Snapshot, work: asyncio.Task[Snapshot], activities: dict[str, str]
     ) -> Snapshot:
-        """Record the progress of `work`, and return its result. Not even a bug in it stops the leader."""
+        """Record the progress of `work`, and return its result.
+
+        Even a bug in `work` only fails the snapshot.
+        """
         try:
             while not (await asyncio.wait([work], timeout=PROGRESS_INTERVAL))[0]:
                 if (progress := "; ".join(sorted(activities.values())[:5])) != run.progress:

@@ -32,7 +32,7 @@ async def readable(
     storage = await storage_of(gateway, state, restore)
     damaged = frozenset[str]()
     if restore.directory:
-        with suppress(ResticError):  # restic may succeed all the same, and otherwise says what is wrong
+        with suppress(ResticError):  # restic may still succeed, and otherwise reports what is wrong.
             damaged = await gateway.damaged_indexes(storage, restore.directory)
     if node.role is Role.MANAGER and not damaged and not storage.is_built_in:
         yield within(storage, restore.directory), restore.snapshot

@@ -1,7 +1,8 @@
 """Carries out the restores in the cluster state; see features/snapshots/plan/restore_planner.py.
 
-Each is a `Replacement` of one volume, which a new leader starts again. Once the volume is held, its tasks
-wait until the restore ends, so the snapshot of the replaced data stays complete whatever interrupts it.
+Each restore is a `Replacement` of one volume, which a new leader starts again. Once the volume is held, its
+tasks wait until the restore ends, so the snapshot of the replaced data stays complete despite any
+interruption.
 """
 
 import asyncio
@@ -86,7 +87,9 @@ class _Attempt(Replacement):
             if not (status.requested or target.overwrite) and await has_data(
                 self._leader.open_stream, node, status.name
             ):
-                raise AlreadyExists(status.name)  # its snapshots may have been lost with the managers
+                # The volume's own snapshots may have been lost with the managers, so its data is not
+                # replaced.
+                raise AlreadyExists(status.name)
             staging = staged(self._leader, self._restic, node, status, target, self._report)
             await self.replace([Part(status.name, node, staging, is_old_copy=is_old)])
         except AlreadyExists:
@@ -96,7 +99,11 @@ class _Attempt(Replacement):
             ) from None
 
     async def _replaces_old_copy(self, state: ClusterState, node: Node, folder: str) -> bool:
-        """After a cluster's restore, a volume that only its mark ties to the users may be the newest."""
+        """Return whether the node has an old copy of the volume with data, which the restore may replace.
+
+        The volume's users count only in a restore that a user requested. After a cluster's restore, a volume
+        that only its mark ties to those users may be the newest copy.
+        """
         users = self._volume.users if self.status.requested else ()
         name = self.status.name
         if not await old_copies.is_on(self._open_stream, state, node, name, users):

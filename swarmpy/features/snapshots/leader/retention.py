@@ -1,4 +1,4 @@
-"""Removes the snapshots that have expired or must give way, and frees their space."""
+"""Removes the snapshots that have expired or must make room on a disk, and frees their space."""
 
 import asyncio
 import logging
@@ -31,11 +31,11 @@ from swarmpy.plan.volumes.saved import latest_stored
 logger = logging.getLogger(__name__)
 
 CLEANUP_WAIT = 6.0
-"""Seconds in which a node whose disk is over the threshold notices that, and removes its local copies."""
+"""Seconds that a node needs to notice that its disk is over the threshold, and to remove its local copies."""
 
 
 class Retention:
-    """The retention that follows the snapshot `run`, also a failed one. No snapshot may run meanwhile."""
+    """Applies retention after the snapshot `run`, even if that failed. No snapshot may run meanwhile."""
 
     def __init__(
         self, leader: LeaderContext, restic: Restic, run: Snapshot, settings: SnapshotSettings
@@ -56,7 +56,8 @@ class Retention:
         """Remove what has expired or must make room, and record the result. Raises ClusterError."""
         try:
             await self._list()
-            await self._record(self._run)  # proves that no later leader had stored anything by the listing
+            # A successful Raft write proves that no later leader had stored anything before the listing.
+            await self._record(self._run)
             await self._expire()
             if self._repository.is_built_in:
                 await self._make_room()
@@ -109,7 +110,9 @@ class Retention:
             self._run = replace(self._run, retention="pruned")
 
     async def _make_room(self) -> None:
-        """Erase one step at a time, once the data that no snapshot uses is gone."""
+        """Free disk space: prune the data that no snapshot uses, and then erase snapshots one
+        step at a time.
+        """
         layout = await measure(self._leader)
         sizes = await self._sizes(layout.shares)
         refused = {directory for share in layout.shares for directory in share.refused}
@@ -142,7 +145,7 @@ class Retention:
         entries = [one for one in self._run.volumes if one.error]
         entries += (one for run in self._leader.state.snapshots for one in run.volumes if one.local)
         failed = {volume_directory(self._cluster_id, one.node_id, one.name): one.size for one in entries}
-        if self._run.errors:  # the cluster state or the images may be among them
+        if self._run.errors:  # the cluster state or the images may have failed too
             failed[""] = 0
         if not failed or not any(share.refused for share in shares):
             return room.Sizes()
@@ -153,7 +156,10 @@ class Retention:
         return room.Sizes(last, {key: size or last.get(key, 0) for key, size in failed.items()})
 
     async def _take(self, step: room.Step) -> None:
-        """Record a loss before it happens, so that no interruption can keep it from being reported."""
+        """Erase a step's snapshots.
+
+        The loss is recorded first, so that it is reported even after an interruption.
+        """
         run = replace(
             self._run,
             displaced=tuple(dict.fromkeys((*self._run.displaced, *step.unprotected))),

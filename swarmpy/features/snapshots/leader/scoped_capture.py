@@ -33,7 +33,7 @@ from swarmpy.streams.kept_data import RELEASE_WAIT
 from swarmpy.streams.task_group import TaskGroup
 
 COPY_TIME = RELEASE_WAIT - 5
-"""Seconds for the local copies. A later one could have data of a release that has stopped waiting."""
+"""Seconds for making the local copies. A later copy could have data from a release that stopped waiting."""
 UPLOAD_WAIT = 10.0
 """Seconds that a release which can do without a snapshot waits for the upload of an earlier one."""
 OPEN_TIMEOUT = 30.0
@@ -58,7 +58,10 @@ class ScopedCapture(Capture):
         self._uncopied: dict[Key, asyncio.Timeout] = {}
         """The volumes that a release still waits for, each with the time limit of its group."""
         self._statuses = {(one.name, one.node_id): one for one in run.volumes}
-        """The other volumes. A local copy counts as taken."""
+        """The results of the volumes that are no longer awaited.
+
+        A volume with a local copy counts as taken.
+        """
         self._empty: set[Key] = set()
         self._unstorable: set[Key] = set()
         """The volumes that are copied because reading them directly has failed."""
@@ -75,7 +78,7 @@ class ScopedCapture(Capture):
         run = replace(self._run, volumes=tuple(self._statuses.values()))
         if self._repository.is_built_in and uploads.has_failed(run, results):
             await self._measure_failed(results)
-            run = replace(run, retention="pending")  # which removes the partial upload, and makes room
+            run = replace(run, retention="pending")  # Retention removes the partial upload, and makes room.
         written = None
         if any(not outcome.error for outcome in results.outcomes.values()):
             written = await self._write_manifest(results)
@@ -160,7 +163,10 @@ class ScopedCapture(Capture):
         await self._settle(statuses, keys)
 
     async def _save_or_fail(self, groups: Sequence[selection.Group], results: Results) -> None:
-        """Give each volume an outcome, unless its copy is held. Note those for which a copy would help."""
+        """Store the groups, and give each volume an outcome unless its node holds a copy of it.
+
+        If the upload fails and the snapshot may use local copies, the volumes are added to `_unstorable`.
+        """
         keys = selection.keys_of(*groups)
         try:
             if not self._run.precedes_release:
@@ -176,7 +182,7 @@ class ScopedCapture(Capture):
             self._unstorable.update(keys)
 
     async def _settle(self, statuses: Iterable[VolumeSnapshot], group: Iterable[Key] = ()) -> None:
-        """Note what became of some volumes. After the last group, let the release begin."""
+        """Record the results of some volumes. Once the last group has its result, let the release begin."""
         for status in statuses:
             key = status.name, status.node_id
             if not (status.error and key in self._empty):
@@ -200,7 +206,8 @@ class ScopedCapture(Capture):
             try:
                 async with asyncio.timeout(OPEN_TIMEOUT):
                     await self._resources.turns.create(self._restic, self._repository)
-                    async with self._resources.turns.manifest:  # restic retries to read a lock that has gone
+                    # Take turns, because restic keeps retrying to read a lock that was removed meanwhile.
+                    async with self._resources.turns.manifest:
                         await clear_locks(
                             self._leader.open_stream, self._restic, self._repository, self._state.nodes
                         )

@@ -1,4 +1,4 @@
-"""The leader's loops. They wait for work, so that a cluster without any never imports its code."""
+"""The leader's snapshot loops. Each waits for work first, so that an idle cluster never imports its code."""
 
 from collections.abc import Callable
 
@@ -20,7 +20,8 @@ def _has_work(state: ClusterState) -> bool:
     if state.volumes or state.bind_sources or state.snapshots or not settings.repository.is_built_in:
         return True
     mounts = (mount for service in state.services for mount in service.view.task_template.container.mounts)
-    return any(mount.source and mount.may_be_data for mount in mounts)  # it may never get a record
+    # A mount counts too, because its volume may never get a record.
+    return any(mount.source and mount.may_be_data for mount in mounts)
 
 
 def _concerns(old: ClusterState, new: ClusterState) -> bool:

@@ -117,7 +117,7 @@ def _configure(now: int, state: ClusterState, settings: SnapshotSettings | None)
 def _admit_start(now: int, state: ClusterState, command: c.StartSnapshot) -> Admitted:
     """Queue a snapshot or a verification, or return the ID of an equivalent one that is queued.
 
-    A request never joins a running one, which has older data than the caller expects.
+    A request never joins a running snapshot, which has older data than the caller expects.
     """
     snapshot = command.snapshot
     if snapshot.copy and snapshot.scope:
@@ -145,7 +145,8 @@ def _record(state: ClusterState, snapshot: Snapshot) -> list[Change]:
     if (stored := state.snapshots.get(snapshot.id)) is None:
         raise NotFound(f"snapshot {snapshot.id} was cancelled")
     snapshot = replace(snapshot, created_at=stored.created_at)
-    if stored.copied_at and not snapshot.copied_at:  # the driver's reports do not know of it
+    # The driver's progress reports do not include `copied_at`, so keep the stored value.
+    if stored.copied_at and not snapshot.copied_at:
         snapshot = replace(snapshot, copied_at=stored.copied_at, volumes=snapshot.volumes or stored.volumes)
     changes: list[Change] = [Put(one, one.state) for one in uploads.split(snapshot)]
     if not snapshot.ended:

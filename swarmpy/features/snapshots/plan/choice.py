@@ -1,6 +1,7 @@
 """Checks that a restore gives exactly the data that its request names.
 
-A manifest repeats the entries of earlier snapshots, so being in it does not mean that its snapshot stored it.
+A manifest repeats the entries of earlier snapshots, so a volume that it lists may have been stored by an
+earlier snapshot.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -22,7 +23,7 @@ class Wanted:
     at: int | str | None = None
     """A time (ns), the start of a snapshot's ID, or None for the latest."""
     span: int = 1
-    """The seconds up to the time that it stands for."""
+    """How many seconds, ending at `at`, the requested time covers."""
     source: str = ""
     cluster: str = ""
     new_name: str = ""
@@ -30,7 +31,7 @@ class Wanted:
     overwrite: bool = False
 
     def command(self, state: ClusterState, part: Part) -> str:
-        """Return the same request for the data of `part`."""
+        """Return the command line that repeats this request for the data of `part`."""
         given = {"--as": self.new_name, "--node": self.node, "--cluster": self.cluster}
         flags = (f"{flag}={value}" for flag, value in given.items() if value)
         key = self.name, part.node_id
@@ -40,7 +41,8 @@ class Wanted:
 def is_inexact(wanted: Wanted, manifest: Manifest, entry: SavedVolume) -> bool:
     """Return whether the request names a snapshot that did not store the entry.
 
-    A time means the last data up to then, unless it is the time of a snapshot that failed for the volume.
+    A time normally means the latest data up to that time. It names a snapshot only if it is the time of a
+    snapshot that failed to store the volume.
     """
     if isinstance(wanted.at, str):
         return not entry.snapshot_id.startswith(wanted.at)
@@ -54,7 +56,7 @@ def is_inexact(wanted: Wanted, manifest: Manifest, entry: SavedVolume) -> bool:
 def shown_at(manifests: Iterable[ResticSnapshot], at: int, names: Collection[str]) -> ResticSnapshot | None:
     """Return the snapshot that stored one of the volumes `names`, and has data of the second `at`.
 
-    Of several, that is the last one with the most of these volumes from that second.
+    If several fit, return the last of those that read the most of these volumes in that second.
     """
     wanted = set(map(stored_name, names))
     found, most = None, 0
@@ -67,7 +69,10 @@ def shown_at(manifests: Iterable[ResticSnapshot], at: int, names: Collection[str
 
 
 def nearest_ids(manifests: Iterable[Sequence[Part]], time: int) -> str:
-    """Offer the last snapshot before `time` and the first after it, among those with the most parts."""
+    """Return advice that names the last snapshot before `time` and the first one after it.
+
+    Only the snapshots with the most parts are considered.
+    """
     stored = [parts for parts in manifests if parts]
     most = max(map(len, stored), default=0)
     newest = (max(parts, key=lambda one: one.taken_at) for parts in stored if len(parts) == most)
@@ -102,13 +107,16 @@ def refusal(
         for one in parts
         if one.name == stored_name(lacking.name) and (lacking.name, one.node_id) not in others
     ]
-    if lacking.name != wanted.name:  # it would come along from a lost node
+    # The lacking volume would be restored along with the wanted one, because their node is lost.
+    if lacking.name != wanted.name:
         complete = {one.snapshot_id for one in own}
         own = [one for one in parts if one.name == stored_name(wanted.name) and one.snapshot_id in complete]
     return FailedPrecondition(f"{text}. {nearest(state, wanted, manifest, own)}")
 
 
 def nearest(state: ClusterState, wanted: Wanted, manifest: Manifest, parts: Sequence[Part]) -> str:
-    """Offer the last of the parts before a snapshot, and the first after it."""
+    """Return advice with the commands that restore the last part before the snapshot, and the
+    first after it.
+    """
     found = _around(parts, manifest.started_at)
     return _offer(f"as of {short_time(one.taken_at)}, '{wanted.command(state, one)}'" for one in found)

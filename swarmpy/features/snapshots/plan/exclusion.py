@@ -1,4 +1,4 @@
-"""Which volumes snapshots leave out, as far as the cluster state tells."""
+"""Decides from the cluster state which volumes snapshots leave out."""
 
 from collections.abc import Collection, Mapping, Set
 
@@ -22,9 +22,11 @@ _NOT_KEPT = "no slot keeps it yet: take another snapshot once its task is health
 
 
 def made_up_names(state: ClusterState, names: Set[str]) -> set[str]:
-    """Return those of `names` that the Engine made up, and that no later task mounts or only a preview's.
+    """Return the anonymous volumes among `names` whose data is disposable.
 
-    Those of a take-over are data also after a return to Compose, which prints commands that replace them.
+    An anonymous volume has a name that the Engine generated. It is not disposable if a service keeps it for
+    later tasks, unless that service is in a preview. Nor is it disposable if it came from a take-over, even
+    after a return to Compose, because that return prints commands that replace the volume.
     """
     found = set(filter(is_anonymous, names)) - {name for one in state.takeovers for name in one.data}
     if found:
@@ -37,12 +39,12 @@ def made_up_names(state: ClusterState, names: Set[str]) -> set[str]:
 def excluded_names(
     state: ClusterState, names: Set[str], patterns: Collection[str] = (), *, is_replaced: bool = False
 ) -> set[str]:
-    """Return those of the volumes `names` that are in no snapshot. `patterns` is the setting `exclude`.
+    """Return the volumes among `names` that snapshots leave out. `patterns` is the setting `exclude`.
 
-    Even scratch is kept before it `is_replaced` by a command.
+    With `is_replaced`, a command is about to replace the data, and even scratch volumes are then stored.
     """
     excluded = made_up_names(state, names) | {name for name in names if matches(name, patterns)}
-    if others := names - excluded:  # only then are all tasks read
+    if others := names - excluded:  # Read all tasks only if some names are still undecided.
         excluded.update(others & _excluded_by_mounts(state))
         if not is_replaced:
             excluded.update(others & unstored_scratch(state, uses.of_services(state, state.services)))
@@ -55,13 +57,14 @@ def _is_preview(state: ClusterState, service: Service | None) -> bool:
 
 
 def _excluded_by_mounts(state: ClusterState) -> set[str]:
-    """Return the unnamed volumes of previews, and the volumes whose mount has the label, because the Engine
-    keeps only those of a volume's creation.
+    """Return the anonymous volumes of previews, and the volumes whose mount has the label that excludes them.
+
+    The mounts are checked because the Engine keeps only the labels that a volume was created with.
     """
     specs = (service.view.task_template.container for service in state.services)
     mounts = [requested_volume(mount) for spec in specs for mount in spec.mounts]
     found = set[str]()
-    for task in state.tasks:  # for the names that are templates
+    for task in state.tasks:  # only tasks have the expanded form of templated names
         if task.desired <= TaskState.RUNNING and (own := task_volumes(state, task, task.node_id).values()):
             mounts += own
             if _is_preview(state, state.services.get(task.service_id)):
@@ -70,7 +73,7 @@ def _excluded_by_mounts(state: ClusterState) -> set[str]:
 
 
 def unnamed_data(state: ClusterState, mounted: Mapping[Key, list[uses.Use]]) -> dict[Key, str]:
-    """Return the mounts in which a task has data, and that have no lasting name, each with its error."""
+    """Return the mounts that hold a task's data but have no lasting name, each with the error to report."""
     found = {}
     for key, own in mounted.items():
         for task, mount in (use for use in own if _is_unnamed_data(state, use)):
@@ -80,7 +83,11 @@ def unnamed_data(state: ClusterState, mounted: Mapping[Key, list[uses.Use]]) -> 
 
 
 def _is_unnamed_data(state: ClusterState, use: uses.Use) -> bool:
-    """A folder outlasts its task. A volume that no later task gets counts only while its container runs."""
+    """Return whether a mount holds data under a name that does not last.
+
+    A bind-mounted folder always counts, because it outlasts its task. A volume that no later task will mount
+    counts only while its container runs, and never for a job.
+    """
     task, mount = use
     if mount.source or not mount.holds_data or _is_preview(state, state.services[task.service_id]):
         return False
@@ -89,7 +96,7 @@ def _is_unnamed_data(state: ClusterState, use: uses.Use) -> bool:
 
 
 def recorded_data(state: ClusterState) -> list[Volume]:
-    """Return the volumes and bind sources with current data on a node of the cluster, each as a record."""
+    """Return a record for each volume and bind source with current data on a node of the cluster."""
     found = {(one.name, one.node_id): one for one in state.volumes if one.users and is_local(one)}
     mounted = uses.of_services(state, state.services)
     times = {

@@ -1,4 +1,4 @@
-"""Warns of the releases that restored data may not match, as with an older schema or password."""
+"""Warns of later releases that restored data may not match, such as those with a new schema or password."""
 
 from collections.abc import Collection, Iterator
 
@@ -9,7 +9,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def changes_since(state: ClusterState, services: Collection[str], time: int) -> Iterator[str]:
-    """Yield a line for each later release with which the services' data of that time may not match."""
+    """Yield a warning for each release after `time` that the services' data of that time may not match."""
     found = filter(None, map(state.service_named, services))
     for stack in sorted(set(filter(None, map(history.stack_of, found)))):
         for release in (item for item in history.releases_of(state, stack) if item.created_at > time):
@@ -26,9 +26,10 @@ def _deeds(state: ClusterState, release: Release, services: Collection[str]) -> 
 
 
 def _lasting_changes(state: ClusterState, release: Release, new: ReleaseSpec) -> set[str]:
-    """Return the variables and secrets to which the release gave the values that the service has now.
+    """Return the variables and secrets that the release changed, and that still have the release's values.
 
-    A service that failed a release may have rolled itself back, so the version before that counts too.
+    If the service failed in the preceding release, it may have rolled itself back. A name then counts only if
+    it also differs from the version before that failure.
     """
     names = None
     for earlier, spec in reversed(history.versions_of(state, release.stack, new.name)):

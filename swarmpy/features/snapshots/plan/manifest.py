@@ -46,7 +46,7 @@ class Results:
     selection: Selection
     outcomes: dict[Key, Outcome] = field(default_factory=dict)
     instants: dict[Key, int] = field(default_factory=dict)
-    """When each volume was as it is stored (wall-clock ns)."""
+    """For each volume, the instant that its stored data is from (wall-clock ns)."""
     cluster: SavedCluster | None = None
     errors: list[str] = field(default_factory=list)
     """The errors that concern no volume."""
@@ -85,7 +85,8 @@ def conclude(
     manifest = Manifest(
         id=run.id,
         cluster_id=state.cluster.id,
-        taken_at=max(now, previous.taken_at + SECOND if previous else 0),  # even if the clock was set back
+        # Keep the manifests in order, even if the clock was set back.
+        taken_at=max(now, previous.taken_at + SECOND if previous else 0),
         started_at=run.started_at,
         swarmpy_version=__version__,
         cluster=cluster,
@@ -112,7 +113,10 @@ def conclude(
 
 
 def _skipped(selection: Selection) -> dict[Key, str]:
-    """Return why the snapshot has passed over each volume, except a costly one between its turns."""
+    """Return the reason for each volume that the snapshot skipped.
+
+    A costly volume that is resting (see `schedule.rests`) is not listed, because skipping it is normal.
+    """
     lacking = (key for key in selection.postponed if not selection.resting.get(key))
     return {key: NOT_DUE if key in selection.resting else SKIPPED for key in lacking}
 

@@ -22,27 +22,29 @@ from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_STEP_BACK = DAY + HOUR
-"""No volume rests for longer. An entry that is older than the others by more is of one that keeps failing,
-which must not cost the others their newer data.
+"""The most by which a stack's entries may differ in age for an earlier snapshot to be preferred.
+
+No volume is left out of the schedule for longer. A still older entry is of a volume that keeps failing, which
+must not make the other volumes lose their newer data.
 """
 
 type Entries = Mapping[Key, SavedVolume]
-"""By the volume's name and the ID of the node that has it now, or has lost it."""
+"""Manifest entries, by the volume's name and the ID of the node that has the volume now, or had it last."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Moment:
-    """The result of `at`."""
+    """A stack's data and release at one point in time, as `at` returns them."""
 
     entries: Entries
     manifest: Manifest
-    """It has only `entries`."""
+    """The manifest, reduced to `entries`."""
     notes: tuple[str, ...]
     """What the user must know of the entries' times."""
     saved: SavedRelease | None
-    """None if the stack had no release then, or that has expired and the snapshot lacks it."""
+    """The release that ran. None if the stack had none, or if it has expired and the snapshot lacks it."""
     advice: str = ""
-    """If it lacks some of the stack's volumes, a sentence with the nearest snapshots that have them."""
+    """If some of the stack's volumes are missing, a sentence that names the nearest snapshots with them."""
 
     @property
     def taken_at(self) -> int:
@@ -104,7 +106,8 @@ def releases_in(state: ClusterState, manifest: Manifest) -> tuple[SavedRelease, 
 def of_stack(state: ClusterState, stack: str, manifest: Manifest) -> Entries:
     """Return the entries of the volumes that the stack has now, and of those that it had at the time.
 
-    A folder has no owner on record, so it counts only from when this very stack used it.
+    A folder has no recorded owner, so its entry counts only if it is from a time when this stack used the
+    folder.
     """
     services = history.service_names(state, stack)
     present = data_of(state, services)
@@ -131,9 +134,9 @@ def of_stack(state: ClusterState, stack: str, manifest: Manifest) -> Entries:
 
 
 def _for_slot(state: ClusterState, entry: SavedVolume) -> tuple[Key, SavedVolume]:
-    """Return the volume that the entry's tasks have now, and the entry under that volume's name.
+    """Return the key of the volume that the entry's tasks use now, and the entry renamed to that volume.
 
-    A local copy can replace only its own volume.
+    An entry in a local copy keeps its name, because a local copy can replace only its own volume.
     """
     key = entry.name, sources.holder_id(state, entry)
     if not entry.copy:
@@ -142,7 +145,10 @@ def _for_slot(state: ClusterState, entry: SavedVolume) -> tuple[Key, SavedVolume
 
 
 def _precedence(entry: SavedVolume) -> tuple[bool, int]:
-    """An old copy may have been stored later than the one in use."""
+    """Return a sort key that puts entries with users last, and then the newest.
+
+    The time alone is not enough, because an old copy may have been stored later than the volume in use.
+    """
     return bool(entry.users), entry.taken_at
 
 
@@ -181,20 +187,22 @@ def release_at(state: ClusterState, stack: str, time: int, scope: SnapshotScope 
     """Return the release that ran when a snapshot with this scope was taken, if the history still has it."""
     releases = history.releases_of(state, stack)
     earlier = [one for one in releases if one.created_at <= time]
-    if not earlier:  # a stack without history is recorded only after the snapshot for its next release
+    # A stack without a history gets its first record only after the snapshot for its next release.
+    if not earlier:
         earlier = [one for one in releases if one.source == "existing" and one.created_at <= time + MAX_LEAD]
     if scope and scope.release and scope.stack in ("", stack):
-        earlier = [one for one in earlier if one.number < scope.release]  # which had changed nothing yet
+        # The snapshot was taken before `scope.release` had changed anything.
+        earlier = [one for one in earlier if one.number < scope.release]
     if not earlier:
         return None
     following = next((one for one in releases if one.number > earlier[-1].number), None)
     if following and following.number > earlier[-1].number + 1 and following.changed:
-        return None  # one between them has expired; empty ones leave gaps too
+        return None  # A release between these two has expired. Releases that changed nothing also leave gaps.
     return next((one for one in reversed(earlier) if history.specs_of(state, one)), None)
 
 
 def _release_of(state: ClusterState, stack: str, manifest: Manifest) -> SavedRelease | None:
-    """Return the release that ran on the manifest's newest data, with what it keeps."""
+    """Return the release that ran on the manifest's newest data, with its specs and variables."""
     if not manifest.volumes:
         return None
     newest = max(manifest.volumes, key=lambda one: one.taken_at)

@@ -1,6 +1,7 @@
 """Which stack a volume in a snapshot belonged to, and who may therefore list and restore it.
 
-A name does not tell: `acme_prod_data` fits the stacks `acme` and `acme_prod`, and both may be gone by now.
+The name alone does not tell: `acme_prod_data` fits the stacks `acme` and `acme_prod`, and both may be gone by
+now.
 """
 
 from collections.abc import Iterable
@@ -25,7 +26,7 @@ OTHERS_DATA = (
 
 
 class Owners:
-    """Decides on the stack of each volume that a snapshot stores. "" is none, or one that is in doubt."""
+    """Decides which stack owns each volume that a snapshot stores. "" means no stack, or an uncertain one."""
 
     def __init__(self, state: ClusterState) -> None:
         self._state = state
@@ -33,14 +34,16 @@ class Owners:
 
     @cached_property
     def _remembered(self) -> set[str]:
-        """The stacks that exist, or that have left a trace."""
+        """The stacks that exist, or that a release or a volume's snapshot still names."""
         stacks = known_stacks(self._state) | {one.stack for one in self._state.releases}
         return stacks | {one.stack for one in volume_entries(self._state).values()}
 
     def _is_only_one(self, stack: str, name: str) -> bool:
-        """Return whether the volume is newer than a deployer of the stack, and fits no other that is known.
+        """Return whether `stack` is the only stack that the volume can belong to.
 
-        Once a stack has a deployer, no stack is admitted whose names could be taken for its own.
+        That is so if the volume is newer than a deployer of the stack, and no known stack with a longer name
+        fits it. Once a stack has a deployer, admission refuses other stacks whose names could be confused
+        with its own.
         """
         created_at = min((one.created_at for one in self._state.volumes_named(name)), default=0)
         deployers = (one for one in self._state.users if one.role == "deployer" and stack in one.stacks)
@@ -66,7 +69,7 @@ class Owners:
 
 
 class Access:
-    """What one user may have of the snapshots. None is an admin."""
+    """Decides which snapshot data one user may list and restore. The user None is an admin."""
 
     def __init__(self, state: ClusterState, user: User | None) -> None:
         self._state = state
@@ -78,7 +81,8 @@ class Access:
     def allows(self, name: str, stack: str, taken_at: int) -> bool:
         """Return whether the user may have the data that a volume of `stack` had at a time (ns).
 
-        A stack that came later under the same name may be another team's. It gets only what it has itself.
+        A later stack with the same name may be another team's. It gets older data only for the volumes that
+        still exist or that it mounts.
         """
         if self.user is None:
             return True
@@ -95,13 +99,15 @@ class Access:
         return min(times, default=self.user.created_at) <= taken_at
 
     def allows_unrecorded(self, name: str, taken_at: int) -> bool:
-        """Like `allows` where no stack is on record: the data must be of a volume that still exists."""
+        """Like `allows`, for a snapshot that records no stack: the volume must exist, and be older than the
+        data.
+        """
         if self.user is None:
             return True
         return self.owns(name) and any(one.created_at <= taken_at for one in self._state.volumes_named(name))
 
     def allows_part(self, part: Part) -> bool:
-        """Like `allows`. The stored name of a bind mount begins with `_`."""
+        """Like `allows`, for a part. A bind mount, whose stored name begins with `_`, is only for admins."""
         is_volume = not part.name.startswith("_")
         return self.user is None or (is_volume and self.allows(part.name, part.stack, part.taken_at))
 
@@ -112,7 +118,10 @@ class Access:
         return self.allows(entry.name, entry.stack, entry.taken_at)
 
     def allows_entry(self, entry: SavedVolume) -> bool:
-        """Like `allows`. A local copy is removed with its volume, so it is never another's."""
+        """Like `allows`, for an entry.
+
+        A local copy is removed with its volume, so it is never another owner's.
+        """
         if entry.copy:
             return self.user is None or self.owns(entry.name)
         return self.allows(entry.name, entry.stack or "", entry.taken_at)
@@ -127,7 +136,9 @@ class Access:
         return True
 
     def lists_folder(self, name: str, taken_at: int) -> bool:
-        """Return whether a deployer's stack can return a bind source, and already had it at a time (ns)."""
+        """Return whether a deployer's stack may roll back a bind source, and already had it at `taken_at`
+        (ns).
+        """
         if not is_path(name) or not any(self.may_roll_back(stack, name) for stack in self._owners):
             return False
         return any(one.created_at <= taken_at for one in self._state.bind_sources_at(name) if one.users)

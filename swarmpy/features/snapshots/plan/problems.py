@@ -28,7 +28,7 @@ def snapshot_problems(facts: Facts) -> Iterator[Problem]:
         of_volumes = {(one.node_id, one.error) for one in last.volumes if one.error}
         errors = errors[
             : max(len(errors) - len(of_volumes), 0)
-        ]  # those come last, and are reported by volume
+        ]  # The volumes' errors come last, and are reported by volume.
     if errors or overdue or settings.suspended:
         failure = (
             last is not None and errors and ("Snapshot partial" if last.restic_id else "Snapshot failed")
@@ -71,7 +71,7 @@ def _time(instant: int) -> str:
 
 
 def lost_copies(facts: Facts) -> Iterator[Problem]:
-    """Yield the snapshots that a release has reported, and that are not stored yet or were lost."""
+    """Yield a problem for each snapshot of a release or of replaced data that is unstored or lost."""
     for run in facts.state.snapshots:
         is_recent = facts.now < run.updated_at + EVENT_LIFETIME
         if run.local_keys:

@@ -34,7 +34,10 @@ def _admit_request(now: int, state: ClusterState, command: RestoreVolumes) -> Ad
 
 
 def _admit_empty(now: int, state: ClusterState, command: EmptyVolumes) -> Admitted:
-    """The restores count as written, so the tasks wait until the last of them has ended."""
+    """Queue a restore without files for each volume.
+
+    The restores are marked as written, so the tasks wait until the last of them has ended.
+    """
     changes: list[Change] = []
     blank = VolumeRestore(id=command.id, snapshot="", taken_at=now, overwrite=True, written=True, since=now)
     for node_id, names in command.names.items():
@@ -113,7 +116,8 @@ def _cancel(state: ClusterState, command: CancelRestore) -> list[Change]:
     chosen = [item for item in named if command.node in ("", item.node_id, item.node_name)]
     if not chosen:
         raise NotFound(f"volume {command.name} is not being restored")
-    ids = {restore_of(item).id for item in chosen}  # those of one request
+    # All restores of one request share an ID, and are cancelled together.
+    ids = {restore_of(item).id for item in chosen}
     chosen = [item for item in state.restoring_volumes() if restore_of(item).id in ids]
     if any(restore_of(item).phase == "committing" for item in chosen):
         raise FailedPrecondition(f"the restore of volume {command.name} is too far advanced to be cancelled")
@@ -154,7 +158,8 @@ def _report(now: int, state: ClusterState, command: ReportRestore) -> Change:
     if report.phase == "failed" and report.written:
         outlook = "the volume there is either unchanged or wholly restored"
         is_interrupted = in_place and report.overwrite and report.error_code != FailedPrecondition.__name__
-        is_torn = is_path(volume.name) or folders.path_of(volume) or report.copy  # written file by file
+        # These are overwritten file by file, so a failure can leave a mixture.
+        is_torn = is_path(volume.name) or folders.path_of(volume) or report.copy
         if is_interrupted or is_torn or not restore_of(volume).requested:
             outlook = "its data is being replaced, so its tasks wait until the cluster has finished that"
             reported = replace(reported, requested=False)
@@ -163,8 +168,10 @@ def _report(now: int, state: ClusterState, command: ReportRestore) -> Change:
 
 
 def complete(now: int, state: ClusterState, command: ReportRestore) -> list[Change]:
-    """Hand the volume's users to the restored copy, and end its hold. What they had is left behind, so that
-    a node that returns with it neither gets their tasks nor loses the data. Raises ClusterError.
+    """Assign the volume's users to the restored copy, and end its hold. Raises ClusterError.
+
+    Their former volume is recorded as an old copy. If its node returns, that node then neither gets their
+    tasks nor loses the data.
     """
     old = _reported(state, command)
     restore = command.restore
@@ -209,17 +216,18 @@ def complete(now: int, state: ClusterState, command: ReportRestore) -> list[Chan
         )
         if old.users:
             left = as_old_copy(state, left)
-            # It was in use when the snapshot was taken, even if a restored cluster dates its node earlier.
+            # The old copy was in use when the snapshot was taken, even if a restored cluster last saw its
+            # node earlier.
             left = replace(left, used_until=max(left.used_until, restore_of(old).taken_at))
         changes.append(Delete("volume", old.id, cause) if old.provisional else Put(left, cause))
     waiting = (task for task in state.unassigned_tasks() if user_of(task) in users or not users)
-    # They have waited for this data, so they go to it whatever their affinity.
+    # These tasks have waited for this data, so they go to its node whatever their affinity.
     following = (replace(task, after_hold=True) for task in waiting if mounts_volume(state, task, new))
     return [*changes, *(Put(task, cause) for task in following)]
 
 
 def _complete_bind(state: ClusterState, old: Volume, new: Volume, restore_id: str) -> list[Change]:
-    """Hand the users to the restored source. The two volume records only stood for the sources."""
+    """Assign the users to the restored bind source, and delete the volume records that stood in for it."""
     cause = f"{new.name} was restored on node {new.node_name}"
     users = tuple(sorted({*old.users, *new.users}))
     restored = replace(binds.new_record(state, new.name, new.node_id), users=users, restored_by=restore_id)

@@ -56,12 +56,13 @@ def groups(volumes: Sequence[Volume]) -> list[list[Volume]]:
 
 
 def startable(state: ClusterState, running: Collection[str]) -> Iterator[Volume]:
-    """Yield the volumes whose restores can start beside those of the volumes `running`, by ID."""
+    """Yield the volumes whose restores can start now. `running` has the IDs of the volumes being restored."""
     waiting = [item for item in state.restoring_volumes() if restore_of(item).phase != "failed"]
     busy = Counter(restore_of(item).target for item in waiting if item.id in running)
     for volume in sorted(waiting, key=lambda item: (not item.users, restore_of(item).total)):
         node = state.nodes.get(restore_of(volume).target)
-        is_due = not is_reachable(node) if restore_of(volume).requested else False  # it fails at once
+        # A requested restore on an unreachable node starts, so that it fails at once.
+        is_due = not is_reachable(node) if restore_of(volume).requested else False
         if node is not None and node.status.state is NodeState.READY:
             is_due = busy[node.id] < MAX_PER_NODE
         if is_due and volume.id not in running:
@@ -116,9 +117,9 @@ def _retried(now: int, state: ClusterState, volume: Volume) -> VolumeRestore | N
 
 
 def _placed(now: int, state: ClusterState, targets: Targets, group: list[Volume]) -> list[Volume]:
-    """Return the volumes with their restore's target node or error, or none if they must wait.
+    """Return the volumes with their restore's target node or error, or an empty list if they must wait.
 
-    A node that is still there gets its own volumes, and keeps those that have data.
+    If their own node is still reachable, it is the target. There, a volume that has data is kept as it is.
     """
     node_id = group[0].node_id
     try:
@@ -147,7 +148,9 @@ class Targets:
         self._nodes = [node for node in state.nodes if node.status.state is NodeState.READY]
         self._arriving: defaultdict[str, dict[str, Task]] = defaultdict(dict)
         self._taken: dict[tuple[str, str], str] = {}
-        """The IDs of the volumes that are restored, by node ID and name there."""
+        """The IDs of the volumes being restored, by the target node's ID and the volume's name on
+        that node.
+        """
         self._waiting = {
             user_of(item) for item in state.unassigned_tasks() if item.desired <= TaskState.RUNNING
         }
@@ -156,8 +159,10 @@ class Targets:
                 self._record([volume], restore_of(volume).target)
 
     def priority(self, group: list[Volume]) -> tuple[bool, bool, int, bool, str]:
-        """Order the groups, since a node takes one copy of each name: the first slots that wait come first,
-        and a node's namesake before other nodes.
+        """Return a group's sort key. The order matters because a node takes only one volume of each name.
+
+        Groups with waiting tasks come first, then those with users, then the lowest slots, and then the
+        groups whose former node has a successor with the same hostname.
         """
         users = {user for item in group for user in item.users}
         former = group[0].node_name
@@ -211,11 +216,12 @@ class Targets:
         tasks = self._tasks(group)
         others = [task for key, task in self._arriving[node.id].items() if key not in tasks]
         info = node_info(state, node, others)
-        checked = (task for task in tasks.values() if task.slot or not overwrite)  # a global one is there
+        # With `overwrite`, a global service's task is already on the node, so it is not checked.
+        checked = (task for task in tasks.values() if task.slot or not overwrite)
         return next(filter(None, (misfit(state, task, info) for task in checked)), "")
 
     def _home(self, group: list[Volume]) -> Node | None:
-        """Return the node that has or gets other volumes of the group's slots."""
+        """Return the node that has other volumes of the group's slots, or that they are being restored to."""
         state = self._state
         members = {item.id for item in group}
         for task in self._tasks(group).values():

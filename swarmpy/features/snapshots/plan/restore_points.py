@@ -1,4 +1,4 @@
-"""A stack's snapshots as restore points, each with how to return to it."""
+"""A stack's snapshots as restore points, each with the commands that restore it."""
 
 from collections.abc import Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass
@@ -18,14 +18,17 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def _command(state: ClusterState, key: Key, snapshot_id: str, holder: str) -> str:
-    """`holder` is the ID of the node that has the volume now. On a lost one, nothing is overwritten."""
+    """Return the command that restores a volume, which is now on the node with the ID `holder`.
+
+    The command has `--overwrite` only if that node is reachable, since nothing is overwritten on a lost node.
+    """
     return restore_command(state, key, snapshot_id, overwrite=is_reachable(state.nodes.get(holder)))
 
 
 def to_last_good(state: ClusterState, entries: Mapping[Key, VolumeSnapshot], key: Key) -> str:
-    """Return the command that takes one copy of a volume back to its last good snapshot, or "".
+    """Return the command that restores one copy of a volume from its last good snapshot, or "".
 
-    A restore goes to where the tasks have their data now, so no command returns an old copy.
+    An old copy gets no command, because a restore always goes to where the tasks have their data now.
     """
     record = state.volume_on(*key)
     if record is None:
@@ -51,7 +54,7 @@ class Point:
     commands: list[str]
     release: int | None = None
     is_whole: bool = False
-    """Whether the one command returns the whole stack."""
+    """Whether `commands` is a single command that restores the whole stack."""
 
 
 class StackPoints:
@@ -72,7 +75,8 @@ class StackPoints:
     def of(self, runs: Iterable[Snapshot], manifests: Mapping[str, ResticSnapshot]) -> dict[str, Point]:
         """Return by ID the runs that concern the stack's data, each with the commands that return to it.
 
-        One without any of that data is left out, unless it has no manifest, so that its state says why.
+        A run without any of that data is left out. One that has no manifest stays, so that its state shows
+        why it has none.
         """
         own = (one for one in self._state.services if one.name in self._services)
         first = min((service.created_at for service in own), default=0)
@@ -94,11 +98,15 @@ class StackPoints:
         return found
 
     def _present(self, key: Key) -> Key:
-        """Follow a volume to the node that has it now."""
+        """Return the key of the volume with the node that has it now."""
         return key if key in self._keys else (key[0], dict(self._keys)[key[0]])
 
     def _due(self, run: Snapshot) -> list[Key]:
-        """Return the stack's volumes that the run was to store: those of its scope, or else the older."""
+        """Return the stack's volumes that the run should have stored.
+
+        Those are the volumes in its scope. Without a scope, they are all that existed then and are not
+        excluded.
+        """
         if run.scope:
             return [key for key in self._keys if any(key[0] == name for name, _ in run.scope.volumes)]
         state = self._state
@@ -110,8 +118,9 @@ class StackPoints:
         return [key for key in self._keys if key[0] in names]
 
     def _stored(self, run: Snapshot, manifest: ResticSnapshot, due: list[Key]) -> Iterator[tuple[Key, bool]]:
-        """Yield the stack's volumes that the run itself stored, on their nodes of that time, each with
-        whether the user may restore it.
+        """Yield the stack's volumes that the run itself stored, each with whether the user may restore it.
+
+        Each key has the node that the volume was on at that time.
         """
         if not _lists_volumes(manifest):
             if "complete" in manifest.tags and self._erased.isdisjoint(manifest.values("uses")):
@@ -121,8 +130,9 @@ class StackPoints:
             yield (self._names[part.name], part.node_id), self._access.allows_part(part)
 
     def parts(self, run_id: str, manifest: ResticSnapshot) -> Iterator[Part]:
-        """Yield what the run itself stored of the stack's volumes, unless that was erased, or was an old
-        copy that a move or a restore replaced.
+        """Yield the parts of the stack's volumes that the run itself stored.
+
+        Erased parts are left out, and so are those of an old copy that a move or a restore replaced.
         """
         may_be_old = REPLACED in manifest.tags and not manifest.values("stack")
         for part in manifest.parts:
@@ -132,7 +142,9 @@ class StackPoints:
                 yield part
 
     def _release(self, run: Snapshot, manifest: ResticSnapshot | None) -> int | None:
-        """Return the release that the manifest has, or else the one that the history tells."""
+        """Return the release number in the manifest, or else the one that the stack's history gives for the
+        time.
+        """
         if manifest and (number := manifest.release_of(self._stack)):
             return number
         release = moments.release_at(self._state, self._stack, run.started_at, run.scope)

@@ -1,4 +1,5 @@
-"""Which of a cluster's restic snapshots have expired. The module `room` has those that must go sooner.
+"""Which of a cluster's restic snapshots have expired. The module `room` chooses those that must be erased
+sooner, for disk space.
 
 `stored` is the cluster's listing, oldest first, and `in_use` has the IDs that are being restored. Times are
 wall-clock ns.
@@ -41,10 +42,10 @@ PRUNE_INTERVAL = 23 * HOUR
 """Pruning reads and rewrites much, so it runs about once a day."""
 PROBE_LIFETIME = HOUR
 MAX_PER_STACK = 10
-"""How many of a stack's snapshots are kept, of those before releases and of those that one user asked for."""
+"""How many snapshots a stack keeps from before releases, and how many from each user's requests."""
 MONTH = 31 * DAY
 MAX_SHRINKS = 5
-"""How many snapshots before a shrink each volume keeps: the latest, and the largest of the others."""
+"""How many snapshots from before a shrink each volume keeps: the latest, and the largest of the others."""
 _PERIODS = {"hourly": "%F %H", "daily": "%F", "weekly": "%G %V", "monthly": "%Y %m", "yearly": "%Y"}
 
 
@@ -60,8 +61,8 @@ def newest(stored: Sequence[ResticSnapshot]) -> list[ResticSnapshot]:
 def expired(now: int, stored: Sequence[ResticSnapshot], policy: Mapping[str, int]) -> set[str]:
     """Return the IDs of the manifests that no rule keeps.
 
-    `policy` applies to the snapshots of the whole cluster. Each other class is kept for a week and counted by
-    itself, so that it displaces none of those.
+    `policy` applies to the snapshots of the whole cluster. Snapshots with a scope are kept for a week and
+    counted separately, so that they displace no snapshot of the whole cluster.
     """
     classes = defaultdict[tuple[str, ...], list[ResticSnapshot]](list)
     for item in _manifests(stored):
@@ -72,7 +73,7 @@ def expired(now: int, stored: Sequence[ResticSnapshot], policy: Mapping[str, int
     for (reason, *_), items in classes.items():
         occasions = {
             item: "".join(item.values("release")) or item.id for item in items
-        }  # a release may have two
+        }  # One release may have two snapshots, which count as one.
         counted = list(dict.fromkeys(occasions.values()))
         if reason in ("release", "request"):
             counted = counted[-MAX_PER_STACK:]
@@ -81,8 +82,9 @@ def expired(now: int, stored: Sequence[ResticSnapshot], policy: Mapping[str, int
 
 
 def before_failed_releases(now: int, state: ClusterState, stored: Sequence[ResticSnapshot]) -> set[str]:
-    """Return the IDs of this week's manifests from before a take-over, or the first of a stack's failed
-    releases.
+    """Return the IDs of the past week's manifests that precede a take-over or a series of failed releases.
+
+    For a series that is not repaired yet, that is the manifest from before its first release.
     """
     taken_over = {key for one in state.takeovers for key in (one.snapshot, rest_id(one.snapshot))}
     found = set()
@@ -122,8 +124,9 @@ def shrinks(
 
 
 def before_shrinks(stored: Sequence[ResticSnapshot], settings: SnapshotSettings) -> set[str]:
-    """Return the IDs of the manifests that restore a volume as it was before a shrink. A policy that the user
-    has set keeps none for that reason.
+    """Return the IDs of the manifests that restore a volume as it was before a shrink.
+
+    Only the default retention policy keeps these. With a policy that the user has set, the result is empty.
     """
     default = BUILT_IN_KEEP if settings.repository.is_built_in else NEW_REPOSITORY_KEEP
     found = set[str]()
@@ -138,8 +141,10 @@ def before_shrinks(stored: Sequence[ResticSnapshot], settings: SnapshotSettings)
 
 
 def _kept_by(policy: Mapping[str, int], manifests: Sequence[ResticSnapshot]) -> Iterator[ResticSnapshot]:
-    """Yield what `restic forget` keeps: for each rule, the newest manifest of each of the last periods that
-    have one, and the oldest until there are enough periods.
+    """Yield the manifests that `restic forget` would keep under the policy.
+
+    Each rule keeps the newest manifest of each of its last periods that has one. While there are too few such
+    periods, it also keeps the oldest manifest.
     """
     for rule, count in policy.items():
         newest = {}
@@ -178,7 +183,7 @@ def removable(
 
 
 def removed_volumes(state: ClusterState) -> list[VolumeSnapshot]:
-    """Return the entries of the volumes that are gone. None is the last good one of a volume in use."""
+    """Return the entries of removed volumes, except any that is the last good snapshot of a volume in use."""
     entries = volume_entries(state)
     used = (item for item in state.volumes if any(state.service_named(user.service) for user in item.users))
     needed = {last_good(state, entries, item) for item in used}
@@ -203,8 +208,10 @@ def erasure(now: int, state: ClusterState, name: str, run_id: str) -> Snapshot:
 def due_for_erasure(
     now: int, state: ClusterState, settings: SnapshotSettings, run: Snapshot
 ) -> list[VolumeSnapshot]:
-    """Return the removed volumes that `run` is to erase and, in the built-in repository, those whose week is
-    over. A volume's last snapshot may be a day older than its removal.
+    """Return the removed volumes whose snapshots are erased now.
+
+    Those are the volumes that `run` is to erase and, in the built-in repository, those removed over a week
+    ago. A day is added to the week, because a volume's last snapshot may be a day older than its removal.
     """
     asked = run.scope.volumes if run.scope and run.erases else ()
     before = now - LIFETIME - DAY if settings.repository.is_built_in else 0
@@ -230,7 +237,10 @@ def without_entries(run: Snapshot, erased: Collection[str]) -> Snapshot:
 
 
 def remains(run: Snapshot, manifest: ResticSnapshot | None, gone: Set[str]) -> Snapshot | None:
-    """Return what exists of `run` without the restic snapshots with these short IDs, or None if nothing."""
+    """Return `run` as it is without the restic snapshots whose short IDs are in `gone`.
+
+    The result is None if nothing of its own data is left.
+    """
     if manifest is None:
         return run
     repeated = {part.restic_id for part in manifest.parts if not run.id.startswith(part.snapshot_id)}

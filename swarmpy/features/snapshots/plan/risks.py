@@ -23,7 +23,7 @@ lazy from swarmpy.features.snapshots.plan.exclusion import excluded_names, recor
 lazy from swarmpy.features.snapshots.plan.status import Protection, protections
 
 RETRY_TIME = 5 * MINUTE
-"""How long it takes to repeat a snapshot, once there is room for it or its node is back."""
+"""The time allowed for repeating a snapshot, once there is room for it or its node is back."""
 MAX_FIXES = 3
 _FAILED = "the last attempt failed"
 _CREATE = "run 'swarmpy snapshot create'"
@@ -69,7 +69,11 @@ def _cure(settings: SnapshotSettings, name: str, protection: Protection) -> str:
 
 
 def _is_problem(facts: Facts, protection: Protection) -> bool:
-    """A node that is down is the problem itself, and one that has just returned gets time for a snapshot."""
+    """Return whether a volume's missing snapshot is reported as a problem.
+
+    It is not while the node is down, which is a problem of its own. A node that has just returned first gets
+    time to take a snapshot.
+    """
     entry = protection.entry
     node = facts.state.nodes.get(entry.node_id)
     if not protection.is_stale or entry.empty or entry.left_out or node is None or not is_reachable(node):
@@ -120,7 +124,10 @@ def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
 
 
 def _cause(settings: SnapshotSettings, protection: Protection) -> tuple[str, str] | None:
-    """Return why a volume has no recent snapshot, and the remedy. None if it has one, or soon will."""
+    """Return why a volume has no recent snapshot, and the remedy.
+
+    None if it has a recent one, or soon will.
+    """
     entry = protection.entry
     if entry.left_out and entry.error:
         return "snapshots do not read it", entry.error

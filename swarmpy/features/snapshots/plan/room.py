@@ -1,4 +1,4 @@
-"""Which restic snapshots of the built-in repository give way on a disk, and in which order.
+"""Which restic snapshots of the built-in repository are erased to free a disk, and in which order.
 
 Snapshots share data, so only a measurement tells what an erasure has freed. The leader therefore takes one
 `Step` at a time. `stored` is the cluster's listing, oldest first. Times are wall-clock ns.
@@ -17,11 +17,13 @@ from swarmpy.plan.volumes.saved import volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_WITH_SET_ASIDE = 1.6
-"""The multiple of its limit up to which a disk keeps a history beside data that was set aside."""
+"""While a disk holds snapshots of replaced or shrunk data, it keeps history up to this multiple
+of its limit.
+"""
 
 
 class Rank(IntEnum):
-    """What a restic snapshot is kept for. The lowest gives way first."""
+    """Why a restic snapshot is kept. The lowest rank is erased first."""
 
     HISTORY = 0
     EARLIER_RELEASE = 1
@@ -33,13 +35,13 @@ class Rank(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Share:
-    """The bytes that a disk has by repository directory ("" for the main one), and those that it may have."""
+    """The repository's use of one disk: its bytes by directory ("" for the main one), and its limits."""
 
     sizes: Mapping[str, int]
     limit: int
-    """History gives way above this. One upload adds no more than this."""
+    """Above this many bytes, history is erased. One upload adds no more than this."""
     ceiling: int
-    """Everything gives way above this, because the disk is then over its threshold."""
+    """Above this many bytes, any snapshot may be erased, because the disk is then over its threshold."""
     refused: Mapping[str, Refusal] = field(default_factory=dict)
     """The uploads that found no room, by directory."""
 
@@ -51,7 +53,9 @@ class Share:
 
 @dataclass(frozen=True, slots=True)
 class Sizes:
-    """By directory, the bytes of each volume's last snapshot, and the present ones of those that failed."""
+    """By directory, the size of each volume's last snapshot, and the present size of each volume
+    that failed.
+    """
 
     last: Mapping[str, int] = field(default_factory=dict)
     failed: Mapping[str, int] = field(default_factory=dict)
@@ -63,31 +67,32 @@ class Step:
 
     ids: Sequence[str] = ()
     lost: Sequence[str] = ()
-    """A description of each that was a way back."""
+    """A description of each of these snapshots that was a restore point."""
     unprotected: Sequence[str] = ()
-    """The names of the volumes that then have none."""
+    """The names of the volumes that are left without any snapshot."""
     is_for_upload: bool = False
     """Whether it makes room for a snapshot that has failed."""
 
 
 class Order:
-    """The order in which the listed restic snapshots give way. Those `in_use` never do."""
+    """The order in which the listed restic snapshots are erased. Those `in_use` never are."""
 
     def __init__(
         self, now: int, state: ClusterState, stored: Sequence[ResticSnapshot], in_use: Collection[str]
     ) -> None:
         self._now = now
         manifests = [item for item in stored if MANIFEST in item.tags]
-        by_rank = sorted(manifests, key=lambda item: not item.values("by"))  # a deployer's go first
+        # A deployer's snapshots get the time 0, so they are erased first.
+        by_rank = sorted(manifests, key=lambda item: not item.values("by"))
         self._times = {
             key: 0 if one.values("by") else one.time for one in by_rank for key in one.values("uses")
         }
-        """By short ID, the time of the last manifest that lists it."""
+        """By a restic snapshot's short ID, the time of the last manifest that lists it."""
         self._parts = [item for item in stored if item.short_id in self._times and item.id not in in_use]
         self._names = {entry.directory: entry.name for entry in volume_entries(state).values()}
         self._removed = set(retention.snapshots_of(stored, retention.removed_volumes(state), ()))
         self._ranks = {key: (rank, why) for rank, key, why in sorted(self._ranked(state, manifests))}
-        """By short ID, its highest rank and the reason for that."""
+        """By a restic snapshot's short ID, its highest rank and the reason for that rank."""
 
     def _ranked(
         self, state: ClusterState, manifests: Sequence[ResticSnapshot]
@@ -129,8 +134,11 @@ class Order:
         return next((step for share in shares if (step := self._step_on(share, sizes)).ids), Step())
 
     def _step_on(self, share: Share, sizes: Sizes) -> Step:
-        """History gives way to the limit, the threshold and a refused upload. The latest ways back do so only
-        to the last two, and a volume's last snapshot only to the threshold.
+        """Return the next snapshots to erase on one disk.
+
+        History is erased if the share is over its limit, the disk is over its threshold, or an upload was
+        refused. The latest restore points are erased only in the last two cases. A volume's last snapshot is
+        erased only if the disk is over its threshold.
         """
         here = [item for item in self._parts if item.directory in share.sizes]
         is_over = share.used > share.ceiling
@@ -165,7 +173,11 @@ class Order:
         return Step([item.id], lost=[f"{name} {why}"], is_for_upload=is_for_upload)
 
     def _is_crowded(self, share: Share, here: Sequence[ResticSnapshot]) -> bool:
-        """Data that was set aside does not count at first, or it would leave no volume a history."""
+        """Return whether the share is over its limit.
+
+        Directories with replaced or shrunk data count only toward `MAX_WITH_SET_ASIDE`. Otherwise they could
+        leave no room for any volume's history.
+        """
         aside = {item.directory for item in here if self._rank(item) in (Rank.REPLACED, Rank.SHRUNK)}
         counted = share.used - sum(share.sizes[directory] for directory in aside)
         return counted > share.limit or share.used > MAX_WITH_SET_ASIDE * share.limit
@@ -173,9 +185,11 @@ class Order:
     def _wants_of_uploads(
         self, share: Share, here: Sequence[ResticSnapshot], sizes: Sizes
     ) -> tuple[bool, bool]:
-        """Return whether history, and whether the latest ways back, should give way to a refused upload.
+        """Return whether to erase history, and whether to erase the latest restore points, for a refused
+        upload.
 
-        History does if the upload may then fit. Ways back do only if all of the volume then fits.
+        History is erased if the upload may then fit. Restore points are erased only if the whole volume then
+        fits.
         """
         erasable = {item.directory for item in here if self._rank(item) is not Rank.LAST}
         at_most = sum(share.sizes[directory] for directory in erasable)
@@ -186,13 +200,16 @@ class Order:
             room = refusal.limit - share.used
             needed = max(refusal.added, size - sizes.last.get(directory, 0))
             if needed <= min(share.limit, room + at_most):
-                wants_history |= room < max(needed, 2 * refusal.added)  # so that few attempts are needed
+                # Make room for twice the refused bytes, so that few attempts are needed.
+                wants_history |= room < max(needed, 2 * refusal.added)
                 wants_ways_back |= bool(directory) and room < needed and max(size, needed) <= room + at_least
         return wants_history, wants_ways_back
 
     def _history(self, here: Sequence[ResticSnapshot]) -> list[str]:
-        """Return the history of removed volumes, or else the instant that leaves the smallest gap for its
-        age. The oldest instant goes last.
+        """Return the IDs of the history to erase next.
+
+        The history of removed volumes comes first. After that, it is the point in time whose loss leaves the
+        smallest gap relative to its age. The oldest point in time is erased last.
         """
         history = [item for item in here if item.short_id not in self._ranks]
         if removed := [item.id for item in history if item.id in self._removed]:

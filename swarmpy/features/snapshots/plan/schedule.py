@@ -20,12 +20,12 @@ lazy from swarmpy.features.snapshots.plan.exclusion import excluded_names, recor
 
 DEFAULT_FREEZE_TIMEOUT = 10 * SECOND
 UNASKED_FREEZE_TIMEOUT = 18 * SECOND // 10
-"""It leaves the thaw some time within 2 s."""
+"""The freeze limit of a snapshot that nobody asked for. It leaves time to thaw within 2 s in all."""
 LONG_FREEZE = 2 * SECOND
 DEFAULT_COMMAND_TIMEOUT = 1800 * SECOND
 """Short enough that a hung command makes no other volume overdue, if snapshots are hourly or rarer."""
 MIN_GRACE, MAX_GRACE = 300 * SECOND, 3600 * SECOND
-"""A scheduled snapshot has until the next is due to succeed, within these bounds."""
+"""A scheduled snapshot must succeed before the next one is due. These are the bounds of that grace period."""
 FIRST_DELAY = 2 * MINUTE
 """From a volume's first task to its first snapshot, so that a database has created its files."""
 CPU_BUDGET = HOUR // 100
@@ -39,20 +39,27 @@ def settings_of(state: ClusterState) -> SnapshotSettings | None:
 
 
 def is_unasked(settings: SnapshotSettings, run: Snapshot) -> bool:
-    """Return whether nobody has asked for the snapshot or its schedule, so that no visitor may notice it."""
+    """Return whether nobody asked for the snapshot or its schedule.
+
+    Visitors must not notice such a snapshot.
+    """
     return run.precedes_release or (run.scheduled and settings.repository.is_built_in)
 
 
 def freeze_timeout(settings: SnapshotSettings, run: Snapshot, *, is_extended: bool = False) -> int:
-    """Return how long the snapshot may freeze a task. It is extended where the data would get none."""
+    """Return how long the snapshot may freeze a task.
+
+    `is_extended` gives the longer limit to data that would otherwise get no snapshot.
+    """
     is_brief = is_unasked(settings, run) and not is_extended
     return settings.freeze_timeout or (UNASKED_FREEZE_TIMEOUT if is_brief else DEFAULT_FREEZE_TIMEOUT)
 
 
 def cost_of(settings: SnapshotSettings, run: Snapshot, outcome: Outcome, last: VolumeSnapshot | None) -> int:
-    """Return what a volume's snapshot counts in `rests`. One that needs a long freeze rests for a day.
+    """Return the cost that `rests` charges for a volume's snapshot.
 
-    Only a scheduled snapshot finds that out, as it has tried a brief freeze first.
+    A volume that needs a long freeze is charged a day's budget, so it rests for a day. Only a scheduled
+    snapshot can discover that need, because it tries a brief freeze first.
     """
     if not settings.repository.is_built_in:
         return 0
@@ -69,7 +76,7 @@ def next_after(settings: SnapshotSettings, instant: int) -> int:
 
 @lru_cache(maxsize=4096)
 def _next_after(schedule: str, timezone: str, instant: int) -> int:
-    """Every search for problems asks again, with the time of each volume's last snapshot."""
+    """Cached, because every search for problems calls this with the time of each volume's last snapshot."""
     return Schedule(parse_cron(schedule), timezone).next_after(instant)
 
 
@@ -83,15 +90,18 @@ def data_times(state: ClusterState, settings: SnapshotSettings) -> dict[Key, int
 
 
 def _entries(state: ClusterState) -> dict[Key, VolumeSnapshot]:
-    """Return the volumes' last snapshots. One before a release does not stand in for the cluster's first."""
+    """Return the volumes' last snapshots, or nothing until the whole cluster has had a snapshot.
+
+    A snapshot before a release does not replace the cluster's first snapshot.
+    """
     return volume_entries(state) if latest_stored(state) else {}
 
 
 def due_at(now: int, state: ClusterState) -> int:
-    """Return when the next scheduled snapshot is due, or 0. All that were missed are made up for by one.
+    """Return when the next scheduled snapshot is due, or 0. One snapshot makes up for all missed ones.
 
-    A new volume does not wait for the schedule, nor does one that failed once it has room or its node is
-    back. The built-in repository gets none while there is no data.
+    A new volume does not wait for the schedule. Neither does a volume that failed, once it has room or its
+    node is back. The built-in repository gets no snapshot while there is no data.
     """
     settings = settings_of(state)
     if settings is None or settings.suspended or not settings.schedule:
@@ -116,7 +126,7 @@ def due_at(now: int, state: ClusterState) -> int:
 def rests(entries: Iterable[VolumeSnapshot]) -> dict[Key, int]:
     """Return how long each volume is left out of the schedule after a snapshot, to keep within `CPU_BUDGET`.
 
-    A node's volumes have equal parts of that, and the cheap ones pass on what they do not need.
+    A node's volumes get equal shares of that budget, and cheap volumes pass their unused share to the others.
     """
     by_node = defaultdict[str, list[VolumeSnapshot]](list)
     for entry in sorted((one for one in entries if not one.retired), key=lambda one: -one.cost):
@@ -149,11 +159,13 @@ def stacks_by_data(state: ClusterState) -> dict[Key, set[str]]:
 
 
 def recent(now: int, state: ClusterState, settings: SnapshotSettings) -> dict[Key, int]:
-    """Return the volumes that a scheduled snapshot need not read yet, with their `rests`. That is 0 unless
-    the volume is costly: only a snapshot between the scheduled times leaves any other out.
+    """Return the volumes that a scheduled snapshot need not read yet, each with its time from `rests`.
 
-    A volume that is due takes along those of its stack that rest no longer than it does. Each snapshot of a
-    stack's costliest volume thus has the whole stack.
+    That time is 0 unless the volume is costly. A volume that is not costly is left out only by a snapshot
+    between the scheduled times.
+
+    When a volume is due, so are the volumes of its stack whose rest is no longer than its own. Each snapshot
+    of a stack's costliest volume therefore has the whole stack.
     """
     entries = _entries(state)
     good = {key: rest for key, rest in rests(entries.values()).items() if not entries[key].error}
@@ -183,8 +195,8 @@ def overdue_at(settings: SnapshotSettings, last_good: int) -> int:
 def next_run(state: ClusterState) -> Snapshot | None:
     """Return the snapshot or verification to work on. They run one at a time, each with its retention.
 
-    Retention and verification need the repository to themselves. While a snapshot with a scope keeps them
-    waiting, the cluster's snapshots go first.
+    Retention and verification need the repository to themselves. While they wait for a snapshot with a scope,
+    snapshots of the whole cluster may overtake them.
     """
     runs = history(state, scoped=True)
     is_shared = any(one.scope and not one.ended for one in runs)

@@ -17,7 +17,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def running(state: ClusterState) -> list[Snapshot]:
-    """Return those that have not ended, in the order of their requests."""
+    """Return the snapshots with a scope that have not ended, in the order of their requests."""
     return [run for run in history(state, scoped=True) if run.scope and not run.ended]
 
 
@@ -34,14 +34,14 @@ def is_awaited(state: ClusterState, run: Snapshot) -> bool:
 
 
 def is_any_awaited(state: ClusterState) -> bool:
-    """Return whether that holds for any run."""
+    """Return whether a command or a release waits for any running snapshot with a scope."""
     return any(is_awaited(state, run) for run in running(state))
 
 
 def narrowed(state: ClusterState, settings: SnapshotSettings, run: Snapshot) -> tuple[Snapshot, list[str]]:
-    """Return the run without the volumes that must hold nothing up, and warnings about those.
+    """Return the run without the volumes that it must not wait for, and a warning about each.
 
-    The data that a release does not even try to copy has an error from the start, so it is never complete.
+    Data that a release does not even try to copy gets an error at once, so the snapshot is never complete.
     """
     scope = run.scope
     assert scope is not None
@@ -62,7 +62,10 @@ def narrowed(state: ClusterState, settings: SnapshotSettings, run: Snapshot) -> 
 
 
 def _obstacle(state: ClusterState, key: Key, *, is_required: bool) -> str:
-    """Return why a release does not even try to copy a volume. It does try for data that it may migrate."""
+    """Return why a release does not even try to copy a volume, or "".
+
+    If the release may migrate the volume (`is_required`), it tries even on a node that is sick or down.
+    """
     node = state.nodes.get(key[1])
     record = state.volume_on(*key)
     if node is None:
@@ -88,7 +91,10 @@ def select_within(
     run: Snapshot,
     listings: dict[str, list[LocalVolume] | str],
 ) -> Selection:
-    """Like `select`, for listings of only the run's volumes. A restore that waits for it is no obstacle."""
+    """Like `select`, for listings of only the run's volumes.
+
+    A volume is not skipped for being restored if that restore is waiting for this snapshot.
+    """
     reason = run.scope.reason if run.scope else ""
     restoring = state.restoring_volumes() if run.is_of_replaced_data else ()
     state = state.with_changes([Put(replace(one, restore=None), "") for one in restoring], at=state.at)

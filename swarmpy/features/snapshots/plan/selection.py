@@ -33,9 +33,9 @@ LACKS: dict[LeftOut, str] = {
     "device": "snapshots read no device: back it up yourself, and name it in 'swarmpy snapshot configure "
     "--exclude'",
 }
-"""The errors for a service's data that no snapshot reads. Its owner has yet to decide on it."""
+"""The errors for a service's data that snapshots do not read, and on which its owner has yet to decide."""
 NOT_A_VOLUME = "lost+found"
-"""The Engine lists it as a volume if its directory for volumes is the root of a file system."""
+"""The Engine lists this folder as a volume if its directory for volumes is the root of a file system."""
 
 Group = dict[str, tuple[str, ...]]
 """The names of volumes that are read at one instant, by node ID."""
@@ -57,7 +57,10 @@ class Selection:
     postponed: set[Key] = field(default_factory=set)
     """The volumes that wait for the next scheduled snapshot, mostly because their last is recent enough."""
     resting: Mapping[Key, int] = field(default_factory=dict)
-    """The volumes that are not due, with their rests. A complete snapshot may lack those that have one."""
+    """The volumes that are not due, each with its time from `rests`.
+
+    A snapshot is still complete without the volumes whose time is not 0.
+    """
     groups: list[Group] = field(default_factory=list)
 
 
@@ -87,7 +90,7 @@ def bind_paths(state: ClusterState, settings: SnapshotSettings) -> dict[Key, boo
 def bound_folders(
     state: ClusterState, run: Snapshot | None, node_id: str, listing: Sequence[LocalVolume]
 ) -> dict[str, str]:
-    """Return by name the folders of those of a node's volumes that are stored as bind sources are."""
+    """Return by volume name the host folders of a node's bound volumes that are stored like bind sources."""
     bound = {one.name: storage.bound_path(one.options) for one in listing if one.driver == "local"}
     if (run is None or not run.is_of_replaced_data) and any(bound.values()):
         unrecorded = uses.unrecorded(state, uses.of_services(state, state.services))
@@ -100,7 +103,10 @@ def bound_folders(
 
 
 def has_size_limit(settings: SnapshotSettings, run: Snapshot, name: str, path: str) -> bool:
-    """Return whether the size of a volume's folder decides if it is stored. A pattern may name either."""
+    """Return whether a bound volume is stored only if its folder is small enough.
+
+    There is no limit for replaced data, or if a pattern names the volume, or includes its folder.
+    """
     patterns = (*settings.include, *settings.exclude)
     return not (run.is_of_replaced_data or matches(name, patterns) or matches(path, settings.include))
 
@@ -169,7 +175,7 @@ def _leave_out(
     *,
     is_replaced: bool,
 ) -> None:
-    """Name the mounts that are not read, also those that no node has listed."""
+    """Record in `selection` the mounts that are not read, including those that no node has listed."""
     if is_replaced:
         mounted = {}
     scratch = unstored_scratch(state, mounted)
@@ -198,10 +204,12 @@ def _leave_out(
 
 
 def skip_rollbacks(selection: Selection, run: Snapshot, before: ClusterState, after: ClusterState) -> None:
-    """Take out the stacks whose data a rollback was replacing at some time between the two states, because
-    some of their volumes may be old and others new. A snapshot that precedes a change is not affected.
+    """Remove from the selection the stacks whose data a rollback was replacing between the two states.
 
-    For a scheduled snapshot that is no error, which would leave the stack's next release without a snapshot.
+    Some of their volumes may be old and others new. A snapshot that precedes a change is not affected.
+
+    A scheduled snapshot postpones these volumes without an error, because an error would leave the stack's
+    next release without a snapshot.
     """
     if run.scope is not None and run.scope.reason != "request":
         return
@@ -250,7 +258,10 @@ def _left_out(volume: LocalVolume, *, is_bound: bool) -> LeftOut:
 
 
 def _holds_data(state: ClusterState, volume: LocalVolume, node_id: str, is_needed: bool) -> bool:
-    """Return whether what a node has listed is current data. Only the cluster state can name a path."""
+    """Return whether a volume that a node has listed holds current data.
+
+    A bind source counts only if the cluster state names it (`is_needed`).
+    """
     if is_path(volume.name):
         return is_needed
     if volume.name == NOT_A_VOLUME or volume.options.get("type") in storage.MEMORY_TYPES:
@@ -271,7 +282,7 @@ def _needed(state: ClusterState) -> set[Key]:
 
 
 def _expected_on(state: ClusterState, node_id: str, entries: Mapping[Key, VolumeSnapshot]) -> list[Key]:
-    """Return the volumes with current data that a node that does not answer is known to have."""
+    """Return the volumes with current data that are known to be on an unresponsive node."""
     known = {key for key, entry in entries.items() if not entry.retired and not is_path(entry.name)}
     for record in state.volumes_on(node_id):
         is_elsewhere = not is_local(record) or folders.is_out_of_reach(record)
@@ -290,8 +301,8 @@ def keys_of(*groups: Group) -> list[Key]:
 def by_stack(state: ClusterState, groups: Iterable[Group]) -> list[list[Group]]:
     """Return the groups in sets that are frozen together, so that a stack's data is of one instant.
 
-    Replicas that have a group each are in different sets, which keeps their service available. A group with
-    a snapshot command is alone: it has no instant, and its command may take long.
+    Replicas in separate groups are in different sets, which keeps their service available. A group with a
+    snapshot command is in a set of its own: its data is of no single instant, and its command may take long.
     """
     alone = []
     stacks = defaultdict[str, list[list[Group]]](list)
@@ -317,7 +328,9 @@ def users_of(state: ClusterState, keys: Iterable[Key]) -> set[str]:
 
 
 def postpone(selection: Selection, resting: Mapping[Key, int], busy: Set[Key]) -> None:
-    """Take out the groups that have only volumes that are `resting`, or that another snapshot is reading."""
+    """Postpone each group in which every volume is `resting`, or is being read by another
+    snapshot (`busy`).
+    """
     selection.resting = resting
     skipped = {*resting, *busy}
     for group in [one for one in selection.groups if skipped.issuperset(keys_of(one))]:
@@ -327,7 +340,7 @@ def postpone(selection: Selection, resting: Mapping[Key, int], busy: Set[Key]) -
 
 
 def _groups(state: ClusterState, volumes: Mapping[Key, LocalVolume], *, by_replica: bool) -> list[Group]:
-    """Join the volumes that one service or replica writes to, or that one standalone container mounts."""
+    """Group the volumes that one service or replica writes to, or that one standalone container mounts."""
     owners = {
         key: {item.id for item in volume.containers if item.running and not item.task_id}
         for key, volume in volumes.items()

@@ -30,7 +30,10 @@ class Protection:
     health: Health
     error: str = ""
     is_stale: bool = False
-    """Whether it should have a more recent snapshot by now. One failed attempt alone does not decide that."""
+    """Whether the volume should have a newer snapshot by now.
+
+    One failed attempt alone does not make it stale.
+    """
 
 
 def latest(state: ClusterState, *, verify: bool = False) -> Snapshot | None:
@@ -51,7 +54,7 @@ def latest_retention(state: ClusterState) -> Snapshot | None:
 
 
 def _current_entries(state: ClusterState) -> dict[Key, VolumeSnapshot]:
-    """Return `volume_entries`, without the data that has got a lasting name since, or has gone."""
+    """Return `volume_entries`, without the entries of unnamed data that has since got a name or is gone."""
     entries = volume_entries(state)
     if unnamed := {key for key, entry in entries.items() if entry.left_out == "unnamed"}:
         for key in unnamed.difference(unnamed_data(state, uses.of_services(state, state.services))):
@@ -60,9 +63,9 @@ def _current_entries(state: ClusterState) -> dict[Key, VolumeSnapshot]:
 
 
 def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
-    """Return the protection at the wall-clock time `now` of the volumes that snapshots or the cluster know.
+    """Return the protection of each volume that snapshots or the cluster know, at the wall-clock time `now`.
 
-    It is empty unless snapshots are configured.
+    The result is empty unless snapshots are configured.
     """
     if (settings := settings_of(state)) is None:
         return {}
@@ -120,10 +123,10 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
 
 
 def accepts_partial(state: ClusterState) -> bool:
-    """Return whether the volumes that the latest snapshot lacks are left to their own problems.
+    """Return whether a partial snapshot is accepted, so that each missing volume is reported on its own.
 
-    They are in the built-in repository. In any other, they are if their nodes are down, or if no snapshot can
-    be complete because some data is never read.
+    The built-in repository always accepts one. Any other repository does if the nodes of the missing volumes
+    are down, or if no snapshot can be complete because some data is never read.
     """
     settings, stored = settings_of(state), latest_stored(state)
     if settings is None or settings.repository.is_built_in:

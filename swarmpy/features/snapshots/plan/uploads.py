@@ -1,6 +1,7 @@
 """The upload of a snapshot's local copies: what came of an attempt, and when the next is due.
 
-While no attempt runs, the snapshot has ended, so that it delays nothing. Its `local` entries stay a way back.
+Between attempts the snapshot counts as ended, so that it delays nothing. Its `local` entries can still be
+restored from.
 """
 
 from collections.abc import Mapping, Sequence
@@ -27,7 +28,10 @@ MIN_DELAY, MAX_DELAY = 10 * SECOND, HOUR
 
 
 def of_copies(state: ClusterState, key: str, scope: SnapshotScope, number: int, taken_at: int) -> Snapshot:
-    """Return a snapshot whose copies the nodes already hold under `number`. It is stored if it can be."""
+    """Return a snapshot whose copies the nodes already hold under `number`.
+
+    It is queued for upload if `can_be_stored` allows that, and is otherwise marked as failed.
+    """
     entries = (
         VolumeSnapshot(name=one, node_id=node, taken_at=taken_at, local=True) for one, node in scope.volumes
     )
@@ -116,13 +120,13 @@ def concluded(state: ClusterState, run: Snapshot, results: Results, written: Sna
 
 
 def _belongs_to_checkpoint(state: ClusterState, key: Key, number: int) -> bool:
-    """Return whether a checkpoint has updated the copy or put it back, so that no way back was lost."""
+    """Return whether a checkpoint has updated the copy or put it back, so that no restore point was lost."""
     later = (one for one in state.checkpoints if one.number >= number and one.node_id == key[1])
     return any(key[0] in one.volumes and one.phase not in ("skipped", "discarding") for one in later)
 
 
 def split(run: Snapshot) -> list[Snapshot]:
-    """Return a snapshot that has a manifest without its local copies, and a further one that has those."""
+    """Split a partly stored snapshot into two: the stored volumes, and those still only in local copies."""
     if not run.restic_id or not run.local_keys or run.scope is None:
         return [run]
     rest = Snapshot(
@@ -141,12 +145,12 @@ def split(run: Snapshot) -> list[Snapshot]:
 
 
 def waiting(state: ClusterState) -> list[Snapshot]:
-    """Return the snapshots that wait for another attempt. One that retention makes room for does not yet."""
+    """Return the snapshots that wait for another upload, except those for which retention is making room."""
     return [run for run in state.snapshots if run.ended and run.local_keys and run.retention != "pending"]
 
 
 def in_the_way(state: ClusterState, run: Snapshot) -> list[Snapshot]:
-    """Return the waiting snapshots that are tried at once, because a user has asked for `run`."""
+    """Return the waiting snapshots whose upload is retried at once, because a user has asked for `run`."""
     if run.verify or run.scheduled or (run.scope and run.scope.reason != "request"):
         return []
     return [one for one in waiting(state) if not run.scope or set(one.local_keys) & set(run.keys)]

@@ -44,7 +44,7 @@ class CopyLocks:
 
     @asynccontextmanager
     async def held(self, names: Iterable[str]) -> AsyncIterator[None]:
-        """Have the volumes' locks during the block."""
+        """Hold the volumes' locks during the block."""
         async with AsyncExitStack() as locks:
             for name in sorted(set(names)):
                 await locks.enter_async_context(self._locks.setdefault(name, asyncio.Lock()))
@@ -71,9 +71,10 @@ class Binds(Protocol):
     """The sources of bind mounts, as volumes named by their path. Raises `VolumeError` or `EngineError`."""
 
     async def find(self, path: str, *, measure: bool) -> LocalVolume | None:
-        """Describe a source. A socket, a system folder, the Engine's or the daemon's is not `on_disk`.
+        """Describe a bind source, or return None if it does not exist.
 
-        With `measure`, it has its size, or else the type of its network file system as an option.
+        A socket, a system folder, and a folder of the Engine or of the daemon are not `on_disk`. With
+        `measure`, the result has the source's size, or else the type of its network file system as an option.
         """
 
     def attached(self, path: str) -> AbstractAsyncContextManager[LocalVolume]:
@@ -83,7 +84,7 @@ class Binds(Protocol):
         """As `attached`, for the folder that a volume is bound to. It keeps the volume's name."""
 
     async def define(self, target: ImportParams) -> None:
-        """Create a volume that is bound to a folder in the Engine, unless it exists."""
+        """Create a volume in the Engine that is bound to a host folder, unless the volume exists."""
 
     async def remove_copies(self, keep: Collection[str]) -> None:
         """Remove the local copies of all sources but `keep`."""
@@ -92,7 +93,10 @@ class Binds(Protocol):
         """Raise unless the source may be replaced: AlreadyExists if it has data that must stay."""
 
     async def replace(self, target: ImportParams, staged: str) -> None:
-        """Give the source the files of the directory `staged`. If it raises Unavailable, it has some."""
+        """Replace the source's files with those in `staged`.
+
+        After Unavailable, they may be partly replaced.
+        """
 
 
 class LiveVolumes(Protocol):
@@ -113,7 +117,7 @@ class LiveVolumes(Protocol):
         """Return the writers of any of the volumes, sorted by ID."""
 
     async def run_command(self, writer: Writer, command: str) -> None:
-        """Run a shell command in a container, once no earlier run is left. It must exit with 0."""
+        """Run a shell command in a container, after any earlier run of it has ended. It must exit with 0."""
 
     async def fingerprint(self, volume: LocalVolume, quiet: float) -> str:
         """Return a value that any later change to the volume alters. Return "" if the file system has no such
@@ -127,21 +131,30 @@ class LiveVolumes(Protocol):
         """Return the directory whose entry `DATA_DIRECTORY` is the volume, or its copy."""
 
     def reserving(self, volumes: Sequence[LocalVolume]) -> AbstractAsyncContextManager[None]:
-        """Keep the volumes' copies during the block. At other times, whatever needs their space removes them.
+        """Keep the volumes' copies during the block. At other times, they are removed when the space is
+        needed.
 
-        If the disk is about to fill, the block is cancelled, the copies without a record go, and this raises.
+        If the disk is about to fill, the block is cancelled, the copies without a record are removed, and
+        this raises.
         """
 
     def uploading(self, volume: LocalVolume) -> AbstractAsyncContextManager[None]:
-        """Keep a held copy during the block. If the disk is about to fill, the block is cancelled, and this
-        raises. Otherwise the upload's own files could displace the copy.
+        """Keep a held copy during the block.
+
+        If the disk is about to fill, the block is cancelled and this raises. Otherwise the upload's own files
+        could fill the disk, and cause the copy to be removed.
         """
 
     async def update_copy(self, volume: LocalVolume, progress: Callable[[int], None]) -> None:
-        """Bring the volume's copy close to the volume, reporting the bytes done. It goes with the volume."""
+        """Make one pass that updates the volume's copy, and report the bytes done.
+
+        The copy is not exact while the volume has writers. Removing the volume also removes its copy.
+        """
 
     def revisiting(self, volume: LocalVolume) -> AbstractAsyncContextManager[None]:
-        """Make restic read again, in its next run, what may change unnoticed while the block reads it."""
+        """Make restic's next run read again the files that may change unnoticed while the block
+        reads them.
+        """
 
     def freeze(
         self, volumes: Sequence[LocalVolume], writers: Sequence[Writer], limit: float
@@ -161,13 +174,15 @@ class LiveVolumes(Protocol):
         """Delete the record, durably. This works on a full disk."""
 
     async def set_aside(self, volume: LocalVolume, number: int) -> None:
-        """Make room for a new copy. The present one and its record become those of `LocalVolume.aside`."""
+        """Move the present copy and its record aside as `number` (see `LocalVolume.aside`), to allow a new
+        copy.
+        """
 
     async def asides(self, volume: LocalVolume) -> list[int]:
         """Return the numbers of the volume's copies that were set aside."""
 
     async def write_back(self, volume: LocalVolume) -> None:
-        """Give the volume the files of its copy, in place, which needs no space for a third one.
+        """Overwrite the volume in place with the files of its copy, which needs no space for a third copy.
 
-        If it raises Unavailable, the volume has some of them. It may be repeated.
+        After Unavailable, the volume may have only some of those files. The call may be repeated.
         """

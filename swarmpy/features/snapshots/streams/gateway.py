@@ -29,7 +29,7 @@ async def granted(
 
 
 def with_cause(error: str, access: Access | None) -> str:
-    """Return a node's error, after the manager's if the storage failed."""
+    """Return a node's error, prefixed with the manager's error if the manager could not use the storage."""
     return (
         f"the manager cannot use the storage: {access.error} ({error})" if access and access.error else error
     )
@@ -40,7 +40,8 @@ async def storage_of(gateway: Gateway, state: ClusterState, restore: VolumeResto
     if not (found := repositories(state)):
         raise FailedPrecondition(NOT_CONFIGURED)
     for earlier in found[1:]:
-        with suppress(ResticError):  # its nodes' absence must not keep the other from being read
+        # If the built-in repository's nodes are down, the current repository must still be readable.
+        with suppress(ResticError):
             contents = (await gateway.repositories(earlier, require_cluster(state).id)).get(restore.directory)
             if contents is not None and restore.snapshot in contents.snapshots:
                 return earlier

@@ -25,8 +25,8 @@ async def tolerant_listing(
 ) -> list[ResticSnapshot]:
     """List a cluster's restic snapshots for a purpose that removes none. Raises ResticError.
 
-    One that cannot be read is listed without tags, so that a damaged file does not stop all backups. With
-    `needs`, that is accepted only if the newest readable manifest is the one with this ID.
+    A snapshot that cannot be read is listed without tags, so that a damaged file does not stop all backups.
+    With `needs`, that is accepted only if the newest readable manifest is the one with this ID.
     """
     try:
         return await restic.snapshots(repository, host)
@@ -40,7 +40,7 @@ async def tolerant_listing(
 async def forget_in_order(
     restic: Restic, repository: Repository, stored: Sequence[ResticSnapshot], doomed: Sequence[str]
 ) -> None:
-    """Remove restic snapshots, the others only once the manifests among them are gone. Raises ResticError."""
+    """Remove restic snapshots: the manifests first, and only then the others. Raises ResticError."""
     first = {item.id for item in manifests(stored)}
     await restic.forget(repository, [key for key in doomed if key in first])
     await restic.forget(repository, [key for key in doomed if key not in first])

@@ -1,8 +1,8 @@
 """The files of the built-in repository, as a manager reads and writes them. Everything raises ResticError.
 
-A change is acknowledged once every recorded holder of its directory has made it. A holder that fails is
-first struck from the record, unless all do. A listing is the union of the holders', and a file is checked
-against the hash in its name, so one holder can neither hide nor change a file.
+A change is acknowledged once every recorded holder of its directory has made it. A holder that fails to make
+it is first removed from the record, unless all holders fail. A listing is the union of the holders' listings,
+and a file is checked against the hash in its name, so one holder can neither hide nor change a file.
 """
 
 import asyncio
@@ -33,9 +33,9 @@ logger = logging.getLogger(__name__)
 SURVEY_LIFETIME = 10.0
 """Seconds for which one survey of all nodes serves to place new directories."""
 SMALL_FILE_BYTES = 1 << 20
-"""The managers' files up to this size are stored on any disk with room, since pruning needs a lock."""
+"""A manager's files up to this size may be stored on any disk with room, since pruning must write a lock."""
 _COPY_ORDER = ("damaged", "data", "index", "snapshots", "keys", "config")
-"""No file comes before one that it refers to. Locks are not copied."""
+"""The order of copying, in which no file comes before a file that it refers to. Locks are not copied."""
 
 
 class NodeStore:
@@ -57,7 +57,10 @@ class NodeStore:
             raise ResticError(error.message) from None
 
     async def repositories(self) -> dict[str, Contents]:
-        """Return the repositories of all volumes. It is an error if one's nodes may be about to return."""
+        """Return the repositories of all volumes.
+
+        Raises an error if a repository is only on nodes that are absent, but may be about to return.
+        """
         state = await self._control().read_state()
         ids = {key for item in state.snapshot_placements for key in item.holders}
         async with self.session() as session:
@@ -103,7 +106,10 @@ class NodeStore:
             return await control.read_state(), chosen
 
     async def strike(self, directory: str, failed: set[str], reasons: Sequence[str]) -> None:
-        """Record that some holders lack a change, unless no other is left by now."""
+        """Remove the `failed` holders, which lack a change, from the record.
+
+        Raises an error if none would remain.
+        """
         control = self._control()
         async with self._placing:
             holders = placement.holders_of(await control.read_state(), directory)
@@ -117,7 +123,7 @@ class NodeStore:
 
 
 class Session:
-    """Works on files, which are named as within their repository. It may also raise ClusterError."""
+    """Reads and writes files by their names within a repository. Its methods may also raise ClusterError."""
 
     def __init__(self, store: NodeStore, control: Control, links: Links, *, for_nodes: bool) -> None:
         self._store = store
@@ -127,7 +133,10 @@ class Session:
         self._added = Counter[str]()
         """By directory, the bytes of the upload under way. Several uploads in a row may share a session."""
         self._locks = defaultdict[str, set[str]](set)
-        """By directory, the locks that it has stored. An upload lasts for as long as there are any."""
+        """By directory, the lock files that this session has stored.
+
+        An upload lasts until they are all removed.
+        """
 
     async def survey(self, nodes: Sequence[Node]) -> dict[str, Holding]:
         """Return what each of the nodes has, by ID, leaving out those that do not answer."""
@@ -238,11 +247,15 @@ class Session:
             await self._store.strike(request.directory, failed, errors)
 
     def _limited(self, state: ClusterState, request: Request, content: bytes) -> Request:
-        """An upload may go past the share, so that no snapshot is erased before its successor is stored."""
+        """Return the request with the disk limits that its holders must apply.
+
+        An upload may exceed the share, so that no snapshot is erased before its successor is stored.
+        """
         request = replace(request, version=state.version, threshold=placement.threshold(state))
         if not self._for_nodes and len(content) <= SMALL_FILE_BYTES:
             return replace(request, share=100, threshold=100)
-        if not self._for_nodes and request.directory:  # pruning rewrites packs, also at the threshold
+        # Pruning rewrites packs, and must be able to do that on a disk that is at its threshold.
+        if not self._for_nodes and request.directory:
             return replace(request, share=100, threshold=(request.threshold + 100) // 2)
         return replace(request, share=2 * SHARE, added=self._added[request.directory] + len(content))
 

@@ -1,6 +1,7 @@
 """`HostBinds`: the `Binds` port, on the views of views.py.
 
-A source's local copy is in an otherwise empty staging volume, where it gives way like that of any volume.
+A source's local copy is in an otherwise empty staging volume, where it is removed when the disk fills, like
+the copy of any volume.
 """
 
 import asyncio
@@ -27,7 +28,9 @@ from swarmpy.model.streams.volumes import ImportParams, LocalVolume
 from swarmpy.ports import EngineError, VolumeError
 
 REAL_PATH_LABEL, FILE_LABEL = "io.swarmpy.real-path", "io.swarmpy.file"
-"""What a snapshot records of a source: where its links led, and that it was a single file."""
+"""The labels in which a snapshot records where a source's symbolic links led, and that it was a
+single file.
+"""
 MEASURE_INTERVAL = 23 * 3600.0
 """Seconds between the measurements of a source that is too large, which may have millions of files."""
 
@@ -130,7 +133,7 @@ class HostBinds:
                     await self._client.request("DELETE", f"/volumes/{item['Name']}", slow=True)
 
     async def check_target(self, target: ImportParams) -> str:
-        """Return where the target leads."""
+        """Return the target's real path. Raises an error if a restore must not write there."""
         real, is_allowed = await self._resolve(target.name)
         if not is_allowed or real not in (target.name, target.labels.get(REAL_PATH_LABEL)):
             raise VolumeError(
@@ -155,7 +158,10 @@ class HostBinds:
 
 
 async def overwrite(real: str, directory: str) -> None:
-    """Give a path without links the files of `directory`, in place and durably. Raises Unavailable."""
+    """Replace the files at the resolved path `real` with those of `directory`, in place and durably.
+
+    Raises Unavailable.
+    """
     try:
         await run_script(views, f"cannot write to {real}", directory, real)
         is_file = await asyncio.to_thread(os.path.isfile, real)

@@ -48,7 +48,10 @@ SERVICE_LABEL = "com.docker.swarm.service.id"
 EXEC_POLL_INTERVAL = 0.2
 ROOM_POLL_INTERVAL = 0.1
 UPLOAD_RESERVE = 8
-"""The percentage of the disk that the upload of a held copy leaves free. At 5%, the copy is removed."""
+"""The percentage of the disk that must stay free while a held copy is uploaded.
+
+With only 5% free, the copy would be removed.
+"""
 SAVE_TIMEOUT = 3.0
 """Seconds in which an interrupted pass stores how far it has got."""
 SMALL_VOLUME = 200
@@ -272,8 +275,9 @@ class EngineLiveVolumes:
     async def fingerprint(self, volume: LocalVolume, quiet: float) -> str:
         """Return a hash of the signatures of the volume's files, or "".
 
-        Starting a process would take a hundred times as long as reading a small volume. Other storage than
-        the Engine's always gets one, since a thread that waits for a dead server is lost to the daemon.
+        A small volume is read in a thread, because starting a process would take a hundred times as long.
+        Storage outside the Engine's directory is always read by a process, because a thread that waits for a
+        dead file server would never return.
         """
         if volume.on_disk and not (is_path(volume.name) or storage.bound_path(volume.options)):
             source = Path(volume.mountpoint)
@@ -321,7 +325,11 @@ class EngineLiveVolumes:
 
     @asynccontextmanager
     async def uploading(self, volume: LocalVolume) -> AsyncIterator[None]:
-        """Lock the copy, and end the block before the disk counts as full, or at half of its free space."""
+        """Lock the copy, and interrupt the block with VolumeError if the disk runs short of space.
+
+        That happens when the free space is below both `UPLOAD_RESERVE` and half of what was free at the
+        start.
+        """
 
         async def watch() -> None:
             with suppress(OSError):  # the volume was removed
@@ -350,7 +358,9 @@ class EngineLiveVolumes:
                 ) from None
 
     async def _watch_room(self, volumes: Sequence[LocalVolume], block: asyncio.Timeout) -> None:
-        """End the block once a copy of one of the volumes leaves too little of its disk."""
+        """Interrupt the block once the copy of one of the volumes leaves too little free space on
+        its disk.
+        """
         while True:
             await asyncio.sleep(ROOM_POLL_INTERVAL)
             for volume in volumes:
@@ -363,7 +373,10 @@ class EngineLiveVolumes:
                         return
 
     def _make_room(self, volume: LocalVolume, size: int, written: int) -> None:
-        """Remove unused copies if `mirror.check_room` needs that, and call it. Blocks, and raises OSError."""
+        """Remove unused copies to free the space that `mirror.check_room` requires, and then run that check.
+
+        This blocks, and raises OSError.
+        """
         directory = self._copy(volume).parent
         copies.free_space(directory.parent, mirror.needed_space(directory, size, written))
         mirror.check_room(directory, size, written)
@@ -387,10 +400,10 @@ class EngineLiveVolumes:
 
     @asynccontextmanager
     async def revisiting(self, volume: LocalVolume) -> AsyncIterator[None]:
-        """Give a new ctime to the files that were not settled during the block.
+        """After the block, give a new ctime to the files that may have changed during it.
 
-        restic skips a file whose times it knows. A write leaves these as they are if it follows another
-        closely, or goes to a mapped page that is dirty already.
+        restic skips a file whose timestamps are unchanged. A write leaves the timestamps unchanged if it
+        closely follows another write, or goes to a mapped page that is already dirty.
         """
         since = time.time()
         await asyncio.sleep(mirror.SETTLE_TIME)
@@ -403,7 +416,7 @@ class EngineLiveVolumes:
     async def freeze(
         self, volumes: Sequence[LocalVolume], writers: Sequence[Writer], limit: float
     ) -> AsyncIterator[Freeze]:
-        """Start the last pass's process, so that the writers do not wait for that."""
+        """Prepare a freeze. The last pass's process starts now, so that paused writers do not wait for it."""
         async with AsyncExitStack() as stack:
             copier = await stack.enter_async_context(_mirror("finish", *self._paths(volumes), urgent=True))
             if not await _read_line(copier):
@@ -443,14 +456,17 @@ class EngineLiveVolumes:
             await asyncio.to_thread(files.write_durably, copies.record_path(copy), content)
 
     async def forget_record(self, volume: LocalVolume) -> None:
-        """Delete the record, so that no crash can bring it back for a copy that has changed since."""
+        """Delete the record durably, so that no crash can bring it back for a copy that has changed since."""
         path = copies.record_path(self._copy(volume))
         with volume_errors(f"delete the record of the copy of volume {volume.name}"):
             path.unlink(missing_ok=True)
             await asyncio.to_thread(files.sync_directory, path.parent)
 
     async def set_aside(self, volume: LocalVolume, number: int) -> None:
-        """Rename the record first, so that no crash leaves one that describes other files."""
+        """Rename the copy and its record to `number`.
+
+        The record is renamed first, so that no crash leaves a record that describes other files.
+        """
         copy = self._copy(volume)
         aside = copies.path_in(copy.parent, number)
         with volume_errors(f"set the copy of volume {volume.name} aside"):
@@ -459,7 +475,7 @@ class EngineLiveVolumes:
             await asyncio.to_thread(files.sync_directory, copy.parent)
 
     async def asides(self, volume: LocalVolume) -> list[int]:
-        """List the directories beside the volume's copy."""
+        """Return the numbers of the volume's copies that were set aside."""
         with volume_errors(f"list the copies of volume {volume.name}"):
             return await asyncio.to_thread(copies.asides, self._copy(volume).parent)
 

@@ -1,7 +1,8 @@
 """Makes a directory equal to one that is being written to, and tells whether a directory has changed.
 
-A file is skipped only if its timestamps prove that it is unchanged; see `_is_settled`. Any other is compared
-with its copy, block by block. rsync needs several seconds per gigabyte for that, which is too long a freeze.
+A file is skipped only if its timestamps prove that it is unchanged; see `_is_settled`. Any other file is
+compared with its copy, block by block. rsync needs several seconds per gigabyte for that, which is too long a
+freeze.
 
 Paths are resolved one name at a time and links are never followed, because a container controls the source.
 This imports only the standard library, so that the script passes.py starts quickly.
@@ -23,7 +24,7 @@ lazy import shutil
 
 BLOCK_BYTES = 128 << 10
 PAGE_BYTES = 4096
-"""The smallest hole."""
+"""The size of the smallest hole in a sparse file."""
 SETTLE_TIME = 2.0
 """Seconds within which a further write may leave a file's timestamps as they are."""
 MIN_RESERVE = 128 << 20
@@ -44,7 +45,11 @@ Signature = tuple[int, int, int, int]
 
 
 def needed_space(directory: str | Path, size: int, written: int) -> int:
-    """Return `size`, plus what a copy must leave free: a tenth of the disk, or as much as it takes."""
+    """Return the free space needed to add `size` bytes to a copy that already has `written` bytes.
+
+    That is `size` plus a reserve: a tenth of the disk or the copy's whole size, whichever is less, but at
+    least `MIN_RESERVE`.
+    """
     return size + max(MIN_RESERVE, min(shutil.disk_usage(directory).total // 10, written + size))
 
 
@@ -79,7 +84,7 @@ def regular_file(parent: int, name: str, access: int = os.O_RDONLY) -> Iterator[
 
 
 def signature_of(info: os.stat_result) -> Signature:
-    """Return what any change to a settled file alters."""
+    """Return the file's signature. Any change to a settled file alters it; see `_is_settled`."""
     return info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns
 
 
@@ -143,7 +148,7 @@ def runs(block: bytes) -> Iterator[tuple[int, int, bool]]:
 
 
 def punch(descriptor: int, offset: int, length: int) -> bool:
-    """Make a hole of whole pages, and return whether the file system can."""
+    """Punch a hole of whole pages, and return False if the file system does not support that."""
     arguments = ctypes.c_int64(offset), ctypes.c_int64(length + -length % PAGE_BYTES)
     if not _libc.fallocate(descriptor, _PUNCH_HOLE_KEEP_SIZE, *arguments):
         return True
@@ -158,14 +163,17 @@ def _write(descriptor: int, data: bytes, offset: int) -> None:
 
 
 def write_sparse(descriptor: int, block: bytes, offset: int) -> None:
-    """Write a block that begins at a page and ends at one or at the file's end, with holes for its zeros."""
+    """Write a block, with holes in place of its pages of zeros.
+
+    The block must begin at a page boundary, and end at a page boundary or at the end of the file.
+    """
     for start, end, is_zero in runs(block):
         if not is_zero or not punch(descriptor, offset + start, end - start):
             _write(descriptor, block[start:end], offset + start)
 
 
 def attributes(path: str) -> dict[str, bytes]:
-    """Return the extended attributes, of a symbolic link its own."""
+    """Return the extended attributes of `path`, without following a symbolic link."""
     try:
         names = os.listxattr(path, follow_symlinks=False)
     except OSError as error:
@@ -189,7 +197,7 @@ def copy_metadata(source: int, target: int, name: str, info: os.stat_result) -> 
 def set_metadata(
     path: str, *, owner: tuple[int, int], mode: int, mtime_ns: int, wanted: dict[str, bytes]
 ) -> None:
-    """Change only what differs, since restic reads a file again if its ctime is new."""
+    """Set only the metadata that differs, since restic reads a file again if its ctime is new."""
     old = os.lstat(path)
     if (old.st_uid, old.st_gid) != owner:
         os.lchown(path, *owner)
@@ -229,7 +237,7 @@ class Mirror:
         self._first_names: dict[int, str] = {}
         """For each source inode with several names, the path of its copy."""
         self._taken: set[int] = set()
-        """The target's inodes with several names that are the copy of some file."""
+        """The hard-linked inodes in the target that already serve as the copy of some file."""
         self._may_settle = False
         self._grown = 0
         self._size = 0
@@ -241,7 +249,7 @@ class Mirror:
             self._known = {path: tuple(signature) for path, signature in stored.items()}
 
     def run(self) -> None:
-        """Make the pass. The final one settles no file, because that waits for the disk."""
+        """Make the pass. The final pass marks no file as settled, because settling waits for the disk."""
         self._index.unlink(missing_ok=True)  # a pass that is killed leaves nothing to trust
         with (
             opened(str(self._source), DIRECTORY) as source,
@@ -254,7 +262,10 @@ class Mirror:
             print(self._size, flush=True)  # noqa: T201  read by the daemon
 
     def save(self, *, is_interrupted: bool = False) -> None:
-        """Store the signatures for the next pass. Those that this one has not reached still hold."""
+        """Store the signatures for the next pass.
+
+        An interrupted pass keeps those of the files it did not reach.
+        """
         signatures = self._known | self._settled if is_interrupted else self._settled
         self._index.write_text(json.dumps({self._boot: signatures}))
 
@@ -271,7 +282,7 @@ class Mirror:
         copy_metadata(source, target, ".", os.fstat(source))
 
     def _listings(self, source: int, target: int, _prefix: str) -> tuple[list[str], set[str]]:
-        """Return the names to visit in the source, and those of them or to remove that the target has."""
+        """Return the source's names to visit, and the target's names, which are each updated or removed."""
         return os.listdir(source), set(os.listdir(target))
 
     def _entry(self, source: int, target: int, name: str, path: str, *, exists: bool) -> None:
@@ -395,8 +406,10 @@ class TooManyFilesError(Exception):
 
 
 def fingerprint(source: Path, quiet: float, limit: int = sys.maxsize) -> str:
-    """Return a value that any later change to the directory alters, or "" if there is no such value or if
-    something changed in the last `quiet` seconds. `quiet` is 0 if nothing can be writing.
+    """Return a fingerprint: a value that any later change to the directory alters.
+
+    Return "" if the file system cannot guarantee that, or if something changed in the last `quiet` seconds.
+    `quiet` is 0 if nothing can be writing.
 
     Raises OSError, or TooManyFilesError as soon as it has listed `limit` entries.
     """
@@ -435,7 +448,7 @@ def touch_unsettled(source: Path, since: float) -> None:
         oldest = since if _tracks_mapped_writes(root) else 0
         for _, _, names, directory in os.fwalk(dir_fd=root):
             for name in names:
-                with suppress(FileNotFoundError, PermissionError):  # the latter if it is immutable
+                with suppress(FileNotFoundError, PermissionError):  # PermissionError: an immutable file
                     is_recent = os.lstat(name, dir_fd=directory).st_ctime >= oldest
                     if is_recent and _libc.utimensat(directory, os.fsencode(name), times, _NO_FOLLOW):
                         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

@@ -25,7 +25,9 @@ CHANGED = 75
 MIN_WATCHED_FILES = 20_000
 """With fewer files, visiting all of them is fast enough."""
 LARGE_BYTES = 1 << 20
-"""A file of this size is always visited, since the kernel writes to a loop device's without any event."""
+"""A file of at least this size is always visited, since the kernel writes to a loop device's backing file
+without any event.
+"""
 MIN_MAPPED_BYTES = 32 << 20
 READ_INTERVAL = 500
 """How many entries are surveyed between two readings of the events."""
@@ -43,13 +45,13 @@ class LastPass(mirror.Mirror):
         super().__init__(source, target, final=True)
         self.watch: Watch | None = None
         self._paths: dict[int, str] = {}
-        """By inode, the entries that were equal to their copy in the survey. A directory's ends in `/`."""
+        """By inode, the paths that were equal to their copy in the survey. A directory's path ends in `/`."""
         self._unequal: set[str] = set()
-        """The other paths, which are visited with all that is below them."""
+        """The paths that differed. The pass visits each, with everything below it."""
         self._names: dict[str, set[str]] = {}
         """By prefix, the directories of which the pass visits only some names."""
         self._mappings: dict[tuple[int, int], tuple[int, int, int]] = {}
-        """By the inodes of a file and its copy, their addresses and the length that both have mapped."""
+        """By the inodes of a file and its copy: the addresses of both mappings, and their length."""
         self._spare_memory = os.sysconf("SC_PHYS_PAGES") * mmap.PAGESIZE // 2
 
     def prepare(self) -> None:
@@ -88,7 +90,8 @@ class LastPass(mirror.Mirror):
         """Return whether the entry can be skipped unless it has an event."""
         info = os.lstat(name, dir_fd=source)
         if self.watch is not None:
-            # Writes through a mount or an overlay, which has such a directory, may have no event here.
+            # Writes through another mount, or through an overlay (known by its `work` directory), may cause
+            # no event here.
             is_overlay = name == "work" and info.st_mode == stat.S_IFDIR
             if is_overlay or info.st_dev != self.watch.device:
                 self.watch.is_complete = False
@@ -178,7 +181,7 @@ def _exists(directory: int, name: str) -> bool:
 
 
 def _finish(passes: list[LastPass]) -> bool:
-    """Return whether the passes were made. They are not if the input ends first."""
+    """Prepare the passes, wait for a line of input, and run them. Return False if the input ends first."""
     for one in passes:
         one.prepare()
     print("ready", flush=True)  # noqa: T201  read by the daemon
@@ -218,7 +221,7 @@ def _run(action: str, arguments: tuple[str, ...]) -> None:
                 one.run()
         except (
             KeyboardInterrupt
-        ):  # so that a release that has run out of time gets further when it is repeated
+        ):  # Save the progress, so that a release that timed out gets further when it is repeated.
             for one in mirrors:
                 one.save(is_interrupted=True)
             sys.exit("it was interrupted")

@@ -42,7 +42,7 @@ def detach(view: Path) -> None:
 
 
 def make_writable(data: Path) -> None:
-    """Let this process alone write through the view whose entry `data` is, if it is one."""
+    """If `data` is the entry of a read-only view, remount it writable for this process only."""
     for target in (data, data / FILE):
         if target.exists() and os.statvfs(target).f_flag & os.ST_RDONLY:
             confine.unshare_mounts()

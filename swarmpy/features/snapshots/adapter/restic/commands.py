@@ -133,7 +133,7 @@ def _snapshot_path(path: str) -> str:
 def _backup_command(host: str, tags: Sequence[str]) -> list[str]:
     """Return the common arguments of `restic backup`.
 
-    restic has a cache for each repository. Those unused for 30 days are removed on the way.
+    restic has a cache for each repository. `--cleanup-cache` removes the caches that were unused for 30 days.
     """
     return ["backup", "--json", "--cleanup-cache", f"--host={host}", *(f"--tag={tag}" for tag in tags)]
 
@@ -208,8 +208,8 @@ class ResticCommands:
     async def snapshots(self, repository: Repository, host: str = "") -> list[ResticSnapshot]:
         """List swarmpy's snapshots, oldest first.
 
-        restic only warns of those that it cannot load. After any warning, a second listing is therefore
-        compared with the names of the repository's files.
+        If restic cannot load a snapshot, it only prints a warning. After any warning, a second listing is
+        therefore compared with the names of the repository's files.
         """
         if repository.is_built_in and not await built_in.exists(self._store, repository):
             return []  # the first snapshot creates it
@@ -246,7 +246,10 @@ class ResticCommands:
         live: bool = False,
         progress: Callable[[int], None] | None = None,
     ) -> Saved:
-        """Store DIRECTORY/ENTRY. restic never chooses the parent: its choice may be of a failed attempt."""
+        """Store DIRECTORY/ENTRY.
+
+        restic is never left to choose the parent snapshot, because it might choose that of a failed attempt.
+        """
         basis = f"--parent={parent}" if parent else "--force"
         command = (*_backup_command(host, tags), basis, "--", entry, extras.FILE)
         untrusted = f"{directory}/{entry}" if live else ""
@@ -295,7 +298,9 @@ class ResticCommands:
         return await self._when_unlocked(repository, attempt)
 
     async def stat(self, repository: Repository, snapshot: str, path: str) -> StoredFile | None:
-        """Describe a path. restic lists it before what is in it, which is not awaited."""
+        """Describe a path. restic lists the path before its contents, so the rest of the listing
+        is not read.
+        """
         async with self._run(repository, ("ls", "--no-lock", "--json", "--", snapshot, path)) as restic:
             while line := await read_line(restic.stdout):
                 with suppress(msgspec.MsgspecError):
@@ -341,7 +346,9 @@ class ResticCommands:
         await run_script(extras, failure, "apply", root, stdin=msgspec.json.encode(found))
 
     async def _extras(self, repository: Repository, snapshot: str) -> extras.Extras | None:
-        """Return what a snapshot says of the things that restic loses, or None if it has no such file."""
+        """Return a snapshot's record of the file details that restic loses, or None if it has no
+        such record.
+        """
         data = bytearray()
         try:
             async with aclosing(self.dump(repository, snapshot, f"/{extras.FILE}")) as chunks:
@@ -371,7 +378,10 @@ class ResticCommands:
                 raise ResticError(f"restic did not remove all expired snapshots: {warning}")
 
     async def prune(self, repository: Repository, *, repack: bool = True) -> None:
-        """Remove unused data. Before restic 0.14, a limit of 0 meant none."""
+        """Remove unused data.
+
+        The repack limit is 1 byte, because before restic 0.14 a limit of 0 meant no limit.
+        """
         command = ["prune"] if repack else ["prune", "--max-repack-size=1"]
         await self._when_unlocked(repository, lambda: self._long_command(repository, command))
 
@@ -385,9 +395,11 @@ class ResticCommands:
         progress: Callable[[str], None] = lambda _: None,
         part: tuple[int, int] = (1, 1),
     ) -> None:
-        """Read data back. A part is first read without the lock, which would stop other clusters' backups.
+        """Read the data back. A check of one part first runs without the lock, which would stop other
+        clusters' backups.
 
-        An error is then confirmed under the lock, because somebody may have pruned meanwhile.
+        If that check fails, it is repeated under the lock, because a concurrent prune may have caused the
+        error.
         """
         command = ["check", "--read-data"]
         if part != (1, 1):
@@ -416,9 +428,9 @@ class ResticCommands:
     async def unlock(self, repository: Repository, lock: Lock) -> None:
         """Remove a process's locks.
 
-        restic cannot remove a given lock, only those with its own host name whose process it does not find.
-        It therefore runs under that process's name, where it sees no other process: it would send SIGHUP to
-        one that has the same ID by now.
+        restic cannot remove a given lock. It removes the locks with its own host name whose process it does
+        not find, so it runs under the lock's host name. It also runs in a new PID namespace, because it would
+        send SIGHUP to any process that has the lock's PID by now.
         """
         await self._answer(
             repository, ["unlock"], limit=ANSWER_TIMEOUT, name=lock.hostname, wrapper=_NO_OTHER_PROCESSES
@@ -514,7 +526,10 @@ class ResticCommands:
         return await self._when_unlocked(repository, lambda: self._output(repository, *command))
 
     async def _when_unlocked[T](self, repository: Repository, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Repeat `attempt` while the repository is locked. Under a new host name, `unlock` goes by age."""
+        """Repeat `attempt` while the repository is locked, and remove stale locks between attempts.
+
+        `restic unlock` runs under a new host name, so it removes locks only by their age.
+        """
         for delay in LOCK_RETRY_DELAYS:
             with suppress(LockedError):
                 return await attempt()

@@ -20,7 +20,9 @@ logger = logging.getLogger(__name__)
 DAMAGED = "damaged"
 """The directory of a repository in which files are set aside. Nothing in it is ever deleted."""
 AWAITING_REBUILD = f"{DAMAGED}/awaiting-rebuild"
-"""Has the damaged index files until the index is rebuilt, so that an interrupted repair is resumed."""
+"""The directory that keeps damaged index files until the index is rebuilt, so that an interrupted repair is
+resumed.
+"""
 
 
 class Scanner:
@@ -58,7 +60,10 @@ class Scanner:
 
 
 async def _digest(server: Storage, path: str, size: int) -> str | None:
-    """Return a file's SHA-256, or None if it is gone or not of the listed size, which proves no damage."""
+    """Return a file's SHA-256, or None if the file is gone or its size has changed since the listing.
+
+    Neither of those cases proves that the file is damaged.
+    """
     digest = hashlib.sha256()
     received = 0
     async with server.download("GET", path) as reply:
@@ -93,7 +98,9 @@ async def record_rebuild(server: Storage, directory: str) -> None:
 
 
 async def set_aside_unused_keys(server: Storage, directory: str) -> None:
-    """Let a repository that does not open be created again, unless anything was ever stored in it.
+    """Set aside the keys and `config` of a half-created repository, so that it can be created again.
+
+    Nothing is moved if anything was ever stored in the repository.
 
     `restic init` writes a key and then `config`. If it ends between them, recent versions refuse to run
     again. Older ones add a second key, and then fail whenever they try the first.

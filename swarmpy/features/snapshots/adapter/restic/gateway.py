@@ -47,7 +47,7 @@ class _Listed(msgspec.Struct, rename="pascal"):
 
 @dataclass(slots=True)
 class _Shared:
-    """An rclone, which runs while it has users."""
+    """An rclone server that is shared, and runs for as long as it has users."""
 
     stack: AsyncExitStack = field(default_factory=AsyncExitStack)
     starting: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -81,10 +81,14 @@ class RcloneGateway:
             raise ResticError(f"rclone finds no repository at {storage.location}: check the location")
 
     async def check_writing(self, storage: Repository, cluster_id: str) -> None:
-        """Store, read and remove a lock. A backup need not be able to remove any other kind of file."""
+        """Test write access: store, read and remove a lock file.
+
+        A lock is used because a backup needs no permission to remove any other kind of file.
+        """
         content = secrets.token_bytes()
         name = hashlib.sha256(content).hexdigest()
-        grant = Grant(storage, f"{cluster_directory(cluster_id)}/.probe-{name[:8]}")  # no volume's name
+        # The leading dot keeps this name from being any volume's.
+        grant = Grant(storage, f"{cluster_directory(cluster_id)}/.probe-{name[:8]}")
         path = f"{grant.directory}/node/locks/{name}"
         try:
             async with self._server(storage) as server:
@@ -111,8 +115,8 @@ class RcloneGateway:
     ) -> None:
         """Repair one repository after the other, over the same connections.
 
-        One whose files have the same sizes as before its last repair is skipped, so that a snapshot costs
-        what has changed.
+        A repository whose files have the same sizes as before its last repair is skipped, so that a
+        snapshot's cost depends only on what has changed.
         """
         self._repaired = {key: one for key, one in self._repaired.items() if repositories.get(key) == one}
         async with self._server(storage) as server:
@@ -169,7 +173,10 @@ class RcloneGateway:
 
     @asynccontextmanager
     async def serve(self, stream: Stream, grants: Sequence[Grant]) -> AsyncIterator[list[Access]]:
-        """Serve a node. Raises ClusterError if it does not begin."""
+        """Serve a node's requests during the block.
+
+        Raises ClusterError if the node does not start its relay.
+        """
         try:
             url = (await asyncio.wait_for(stream.recv(), URL_TIMEOUT)).get("url")
         except TimeoutError:
@@ -197,7 +204,10 @@ class RcloneGateway:
 
     @asynccontextmanager
     async def scratch(self, storage: Repository, name: str) -> AsyncIterator[Grant]:
-        """Create the repository. One that a former leader has left under that name is removed first."""
+        """Create a scratch repository for the block.
+
+        One that a former leader left under `name` is removed first.
+        """
         grant = Grant(storage, f"{SCRATCH}/{name}")
         await self._remove(grant)
         try:
@@ -208,7 +218,11 @@ class RcloneGateway:
 
     @asynccontextmanager
     async def extract(self, storage: Repository, snapshot: str, name: str, size: int) -> AsyncIterator[Grant]:
-        """Copy to this node's disk if that takes less than half of its free space, or else to the storage."""
+        """Copy one snapshot into a scratch repository, and yield a grant for that copy.
+
+        The copy is on this node's disk if it takes less than half of the free space, and otherwise in the
+        storage.
+        """
         async with AsyncExitStack() as stack:
             place = storage
             if await asyncio.to_thread(self._free_space) > 2 * (size + sum(self._extracts.values())):
@@ -230,7 +244,7 @@ class RcloneGateway:
             yield Grant(place, grant.directory, restore=copied[0].id)
 
     async def relay(self, channel: Channel) -> None:
-        """Run the node's end."""
+        """Run the node's end of the relay."""
         await relay(channel)
 
     def _free_space(self) -> int:
@@ -276,7 +290,7 @@ class RcloneGateway:
             await self._create(grant)
             config = await server.read(path)
         if config is None:
-            await self._restic.identify(repository)  # says better what is wrong
+            await self._restic.identify(repository)  # raises a more precise error
             raise server.error()
         if config not in self._keys:
             async with self._opening:
