@@ -69,9 +69,9 @@ def _set(_now: int, state: ClusterState, command: SetChoices) -> Admitted:
 
 
 def _without(stored: set[Choice], removed: list[Choice]) -> set[Choice]:
-    """Return the `stored` choices without the `removed` ones.
+    """Return the `stored` choices without the `removed` ones. Raises NotFound.
 
-    Raises NotFound. A removed choice without a value removes all choices of its kind.
+    A removed choice without a value removes all choices of its kind.
     """
     left = set(stored)
     for one in removed:

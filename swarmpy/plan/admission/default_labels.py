@@ -91,7 +91,8 @@ def set_labels(raw: dict[str, Any], old: Service | None) -> None:
 def warnings(new: Service, sent: str) -> Iterator[str]:
     """Warn of a label that stays although an edit of the stored spec removes it, as `--label-rm` does."""
     spec = service_view(sent)
-    if not spec.task_template.runtime:  # it comes from a file, which need not have the label
+    # Only a stored spec has a runtime. This spec is from a file, which need not have the label.
+    if not spec.task_template.runtime:
         return
     for default in ALL:
         if default.is_on(new.view) and default.label not in spec.labels:

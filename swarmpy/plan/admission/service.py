@@ -137,9 +137,8 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
     foreign.check(state, updated)
     if not command.skip_canary:  # a stack's rollback returns to a count that was admitted before
         shared.check_database(state, service, updated)
-        is_from_file = not service_view(
-            command.spec
-        ).task_template.runtime  # an edit of a stored spec has one
+        # An edit of a stored spec has a runtime, and a spec from a file has none.
+        is_from_file = not service_view(command.spec).task_template.runtime
         single_writer.check(state, service, updated, is_from_file=is_from_file)
         namespaces.check_departure(service, updated.view)
     stored = _store_update(now, state, service, updated, skip_canary=command.skip_canary)

@@ -162,9 +162,8 @@ def _conflicts_on_nodes(
     """Return the IDs of the nodes that have a volume with another definition, by name and difference."""
     existing: dict[str, dict[str, NamedVolume | Volume]] = {}
     tasks = state.tasks_of(old.id) if old is not None else []
-    for task in sorted(
-        tasks, key=lambda item: -item.created_at
-    ):  # a task that failed to mount created it too
+    # Failed tasks count too, because a task that could not mount a volume has still created it.
+    for task in sorted(tasks, key=lambda item: -item.created_at):
         if task.status.state > TaskState.ASSIGNED and task.node_id in state.nodes:
             existing.setdefault(task.node_id, {}).update(task_volumes(state, task, task.node_id))
     for volume in state.volumes.rows.values():
