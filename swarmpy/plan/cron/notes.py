@@ -1,4 +1,4 @@
-"""What users are told about scheduled jobs: notes for `explain`, and the changes that are logged."""
+"""Messages about scheduled jobs: notes for `explain`, and the changes that are logged."""
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
