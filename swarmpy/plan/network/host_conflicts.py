@@ -75,7 +75,7 @@ def service_warnings(state: ClusterState, old: Service | None, new: Service) -> 
 
 
 def takeover_error(state: ClusterState, spec: ServiceSpec) -> FailedPrecondition | None:
-    """Return the refusal of a spec for which the routing mesh would begin to take a program's connections.
+    """Return the error for a spec for which the routing mesh would begin to take a program's connections.
 
     A port with `mode=host` takes none, since the Engine cannot bind it.
     """
