@@ -280,7 +280,8 @@ class Replicas:
     def _last_task_wait(self) -> int:
         """Return how long a task is left running if nothing would serve in its place.
 
-        A site that still works shows that the task is not deadlocked. Its replacement might stay unhealthy.
+        The wait is longer while the site in front of the task still works. That shows that the task is not
+        deadlocked, and its replacement might stay unhealthy.
         """
         routed = [self._service] if self._service.view.routes else []
         routed += needs.routed_in_front(self._state, self._service)

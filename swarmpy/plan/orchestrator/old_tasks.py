@@ -1,7 +1,8 @@
 """Probes a routed service's old tasks before an update. The update waits for this before it creates a task.
 
-A site can break without a change, as through a plugin. An error that it gives already is not held against the
-new version. The result is stored on a task, because clients must know a service's version to update it.
+A site can break without a change, as through a plugin. An error that the site already gives is not held
+against the new version. The result is stored on a task, because storing it on the service would change the
+service's version, which clients must know to update it.
 """
 
 from swarmpy.model.objects import Service, Task

@@ -1,7 +1,7 @@
 """Whether the last version that served passed its readiness probes, going by the tasks.
 
-A failed release may crash or answer with errors for days. It changes nothing here, because the reaper keeps
-the task that passed before it.
+A failed release may crash or answer with errors for days. That does not change the answer, because the reaper
+keeps the last task that passed before that release.
 """
 
 from collections.abc import Iterable, Sequence
