@@ -276,7 +276,8 @@ def service_problems(facts: Facts) -> Iterator[Problem]:
             stack=history.stack_of(service),
             node_id="" if status.reason == ProblemReason.FAILING else lost_on.get(key, ""),
         )
-        if status.reason == ProblemReason.SLOW_START:  # it has lasted for the start's usual limit already
+        # Notify at once, because the start has already exceeded its usual time limit.
+        if status.reason == ProblemReason.SLOW_START:
             problem = replace(problem, delay=0)
         yield with_outage(facts.state, problem, [service])
 
