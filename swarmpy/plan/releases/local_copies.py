@@ -1,4 +1,4 @@
-"""Which local copies of volumes are a way back, so that their nodes hold them.
+"""Decides which local copies of volumes are restore points, so that their nodes keep them.
 
 A volume has one copy. The snapshot before a release and a checkpoint hold it until it is stored, or until
 the next release needs it. See docs/design/snapshots.md.
@@ -19,19 +19,21 @@ from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
 
 FAILURE_TIME = 24 * 3600 * SECOND
-"""How long the copy from before a failed release outranks that of the next release."""
+"""How long the copy from before a failed release is kept in preference to a copy for the next release."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """A copy that is a way back."""
+    """A local copy that is a restore point, and that its node must therefore keep."""
 
     key: Key
     number: int
     is_in_use: bool = False
     """Whether an operation is reading or completing it."""
     has_failed: bool = False
-    """Whether the release that followed it has not succeeded, so that the next one leaves it alone."""
+    """Whether the release that followed the copy has not succeeded, so that the next release does not
+    overwrite it.
+    """
 
 
 def _of_snapshot(state: ClusterState, run: Snapshot) -> Iterator[Hold]:
@@ -69,19 +71,22 @@ def _of_restores(state: ClusterState) -> Iterator[Hold]:
 
 
 def holds(state: ClusterState) -> Iterator[Hold]:
-    """Yield the copies that are a way back, or are about to become one."""
+    """Yield the copies that are restore points, or are about to become one."""
     for run in state.snapshots:
         if run.copy:
             yield from _of_snapshot(state, run)
     for checkpoint in state.checkpoints:
         yield from _of_checkpoint(checkpoint)
     yield from _of_restores(state)
-    for volume in state.held_volumes():  # its holder may be setting a copy aside
+    for volume in state.held_volumes():  # the operation that holds the volume may be setting a copy aside
         yield Hold((volume.name, volume.node_id), ANY_ASIDE, is_in_use=True)
 
 
 def on_node(state: ClusterState, node_id: str, run: Snapshot | None = None) -> Holds:
-    """Return what a request tells the node to keep. `run` may replace the copies that its release needs."""
+    """Return the copies that a request tells the node to keep.
+
+    The snapshot `run` may replace the copies of the volumes that its release requires.
+    """
     required = run.required if run else ()
     kept = (
         (hold.key[0], hold.number)
@@ -92,7 +97,9 @@ def on_node(state: ClusterState, node_id: str, run: Snapshot | None = None) -> H
 
 
 def after_failures(state: ClusterState) -> set[Key]:
-    """Return the volumes whose copy stays the way back for the release that repairs a failed one."""
+    """Return the volumes whose copy from before a failed release remains the restore point for the release
+    that repairs it.
+    """
     return {hold.key for hold in holds(state) if hold.has_failed}
 
 
@@ -110,7 +117,10 @@ def _users(state: ClusterState, name: str, node_id: str) -> tuple[VolumeUser, ..
 
 
 def only_in_place(state: ClusterState, entry: SavedVolume) -> str:
-    """Say how to restore an entry that is only a local copy, which replaces only its own volume."""
+    """Say how to restore a snapshot entry that exists only as a local copy.
+
+    Such a copy can replace only the volume on its own node.
+    """
     name, node = entry.name, entry.node_name
     text = f"the snapshot of {noun_of(name)} {name} is not stored, and is only on node {node}"
     own = state.volume_on(name, entry.node_id)
@@ -134,7 +144,8 @@ def only_in_place(state: ClusterState, entry: SavedVolume) -> str:
 def manifest_of(state: ClusterState, run: Snapshot) -> Manifest:
     """Describe the snapshot's local copies as if they were stored, so that a restore can choose them."""
     assert state.cluster is not None
-    gone = set() if run.is_of_replaced_data else replaced(state, run.copy)  # that is set aside
+    # A copy of replaced data is set aside, so no later release overwrites it.
+    gone = set() if run.is_of_replaced_data else replaced(state, run.copy)
     entries = (
         SavedVolume(
             name=one.name,

@@ -1,4 +1,7 @@
-"""Names what a change of routes takes from a site's protection. No text has an address, user or hash."""
+"""Describes the protection that a site loses through a change of routes.
+
+No message contains a client's address, a user name or a password hash.
+"""
 
 import ipaddress
 from collections.abc import Iterable, Iterator, Sequence
@@ -47,7 +50,10 @@ def of_service(state: ClusterState, old: Service | None, new: Service) -> list[s
 
 
 def _released(state: ClusterState, stack: str) -> Iterator[Route]:
-    """Yield the routes before the stack's running release, which may take one away and add it later."""
+    """Yield the stack's routes from before its running release.
+
+    That release may remove a route in one step and add it again in a later one.
+    """
     ended = [one for one in history.releases_of(state, stack) if one.state != "running"]
     for release in ended[-1:]:
         for kept in history.specs_of(state, release).values():
@@ -55,7 +61,11 @@ def _released(state: ClusterState, stack: str) -> Iterator[Route]:
 
 
 def loosened(before: Sequence[Route], after: Sequence[Route], elsewhere: Iterable[Route]) -> Iterator[str]:
-    """Compare a service's routes by what they serve. It may have taken over one of those `elsewhere`."""
+    """Describe each route that is less protected `after` a change than `before` it.
+
+    Routes are compared by the requests that they serve. The service may have taken over one of the routes
+    `elsewhere`.
+    """
     served = [route for route in before if not route.redirect]
     moved = {route.address: route for route in elsewhere if not route.redirect}
     unchanged = set(before).intersection(after)
@@ -105,8 +115,10 @@ def _forward_auth_loss(old: ForwardAuth, new: ForwardAuth | None) -> str:
 
 
 def bypassed_route(spec: ServiceSpec, port: Port, default_port: int = 0) -> Route | None:
-    """Return a protected route that leads to the same container port. If only the image knows the route's
-    port, it may be any.
+    """Return a protected route that leads to the same container port as `port`, and that `port` thus
+    bypasses.
+
+    A route whose port only the image knows may lead to any port.
     """
     if port.protocol.lower() not in ("", "tcp"):
         return None
@@ -127,7 +139,9 @@ def exposed_route(state: ClusterState, spec: ServiceSpec, port: Port) -> Route |
 
 
 def without_bypasses(state: ClusterState, service: Service, text: str) -> str:
-    """Return an earlier spec of a service without the ports that it would reopen past a protected route."""
+    """Return an earlier spec of a service without the ports that are closed now and would bypass a protected
+    route.
+    """
     view = service_view(text)
     open_now = {(port.published_port, port.target_port) for port in service.view.ports if not port.host_ip}
     closed = {
