@@ -110,7 +110,10 @@ def narrow(state: ClusterState, ties: Iterable[Tie]) -> Site:
 
 
 def group_site(state: ClusterState, service: Service) -> Site:
-    """Return where the service's group belongs. Of those nodes, any that can take all of it now win."""
+    """Return the nodes on which the service's group belongs.
+
+    If some of them have room for the whole group now, only those are returned.
+    """
     site = narrow(state, group_ties(state, service))
     group = (service, *partners(state, service))
     tasks = [next_task(state, one) for one in group]
@@ -120,7 +123,10 @@ def group_site(state: ClusterState, service: Service) -> Site:
 
 
 def _is_available(state: ClusterState, node_id: str) -> bool:
-    """A node that is only reconnecting counts, so that a change of leader moves nothing."""
+    """Return whether the node is active and not down.
+
+    A node that is only reconnecting counts, so that a change of leader moves nothing.
+    """
     node = state.nodes.get(node_id)
     return node is not None and is_reachable(node) and is_active(node)
 

@@ -202,7 +202,7 @@ class SchedulingPass:
         """Return until when the task waits for the node with its container, or 0.
 
         It waits only if all the nodes that could take it have been away too, as in a reboot of all machines.
-        The first one back would otherwise get every task.
+        The first node to return would otherwise get every task.
         """
         if home.ready or not is_active(home.node):
             return 0
@@ -212,7 +212,11 @@ class SchedulingPass:
         return first_back + RESTART_GRACE if first_back > task.created_at else 0
 
     def _choose(self, task: Task, choice: Choice) -> NodeInfo | Wait | None:
-        """Return the best node that the choice allows. Without one, the task's group finds none either."""
+        """Return the best node that the choice allows.
+
+        If no node fits, return the choice's wait. That is None only if all nodes are allowed, and then the
+        task's group finds no node either.
+        """
         group = group_key(task)
         ranks = self._node_set.ranks
         for node_ids in (choice.favoured, choice.allowed):
@@ -356,8 +360,10 @@ class SchedulingPass:
         return {node_id: count for node_id, count in counts.items() if count >= MAX_FAILURES}
 
     def _search_order(self, rejected: Task) -> dict[str, int]:
-        """Rank the nodes in a circle after the one that lacked a bind source, so that each gets its turn
-        however short the task history is. Those on which the service runs come first.
+        """Rank the nodes for a task whose predecessor was `rejected` because its node lacked a bind source.
+
+        The order is circular and starts after that node, so each node gets its turn however short the task
+        history is. Nodes on which the service already runs come first.
         """
         tasks = self.state.tasks_of(rejected.service_id)
         proven = {task.node_id for task in tasks if task.status.state == TaskState.RUNNING} - {

@@ -19,9 +19,11 @@ EVERYTHING = ("state", ANY)
 
 
 def may_have_data(task: Task) -> bool:
-    """Return whether the task's mounts are looked at before it is scheduled. A single replica's predecessor
-    may have data in a volume that is not in the template, and any predecessor in its container.
-    Tasks that share namespaces depend on each other's data.
+    """Return whether the scheduler must consider the task's data before it places the task.
+
+    A task without mounts may have data too. A single replica's predecessor may have data in a volume that is
+    not in the template, and any predecessor may have data in its container. Tasks that share namespaces
+    depend on each other's data.
     """
     is_successor = task.after_hold or task.in_place or (task.slot == 1 and task.replaces)
     is_in_group = task.has_sharers or shared_in(task.view).owner
@@ -98,7 +100,7 @@ class VolumeQueue:
         self.retry("service", services)
         changed = (state.services.get(key) for key in services for state in (old, new))
         if any(item is not None and item.view.task_template.container.mounts for item in changed):
-            self.retry_all()  # it may share their volumes
+            self.retry_all()  # a changed service may share the volumes of any pending task
         pairs = [
             (old.volumes.get(key), new.volumes.get(key)) for key in changed_ids(old.volumes, new.volumes)
         ]

@@ -1,6 +1,6 @@
 """Scheduling of a task that may have data: on the node with its data, on any node, or not yet.
 
-A task that joins another's namespaces is tied to that one's node in the same way.
+A task that joins another task's namespaces is tied to that task's node in the same way.
 
 A task that does not get its node is left with a decision that further assignments cannot change, so planning
 again changes nothing.
@@ -136,7 +136,7 @@ class VolumePlacement:
     def _for_data(self, task: Task, required: Requirements) -> Decision:
         state = self._state
         decision = self._decide(task, required)
-        if replicas.mounted_by(state, task):  # no affinity lets it start without them
+        if replicas.mounted_by(state, task):  # no affinity lets a task start without its replicated volumes
             return decision
         if isinstance(decision, Choice) and decision.wait is not None:
             return replace(decision, wait=waits.with_last_resort(state, task, decision.wait))
@@ -222,7 +222,10 @@ class VolumePlacement:
         return writers.left_running(self._state)
 
     def _predecessor(self, task: Task, service: Service | None) -> Wait | None:
-        """Return the wait for the slot's previous task. A replicated volume's failover fences it."""
+        """Return the wait for the slot's previous task, if that may still write.
+
+        A task with a replicated volume does not wait, because the volume's failover fences the previous task.
+        """
         if service is None or replicas.mounted_by(self._state, task):
             return None
         old = self._left_running.get(user_of(task))
@@ -232,7 +235,10 @@ class VolumePlacement:
     # ---- tasks that share namespaces
 
     def _beside_owner(self, task: Task, required: Requirements) -> NodeInfo | Wait:
-        """Decide on a sharer. If its owner's node does not suit it, `orchestrator.namespaces` moves that."""
+        """Decide on a task that joins another's namespaces.
+
+        If the owner's node does not suit the task, `orchestrator.namespaces` moves the owner.
+        """
         state = self._state
         subject = f"service {shared_in(task.view).owner}"
         service = state.services.get(task.source_id)
@@ -396,7 +402,8 @@ class VolumePlacement:
             if not isinstance(decision, str):
                 return decision
             wait = Wait(f"{where}, which {decision}", move)
-            if task.after_hold:  # copying a volume must not be what separates a task from it
+            # A hold for copying a volume must not separate the task from that volume.
+            if task.after_hold:
                 return wait
         elif is_shutting_down(info.node):  # it is down as soon as its tasks have stopped
             return Wait(f"{where}, which is shutting down") if pinned else None
@@ -441,7 +448,11 @@ class VolumePlacement:
         return NO_ROOM
 
     def _other_writer(self, task: Task, occupants: _Occupants, where: str) -> Wait | None:
-        """Wait for a task that hands a volume over to this one, as in a rename, or that is its rival."""
+        """Return the wait for another task that writes to the same volume on this node, or None.
+
+        That task either hands the volume over, as when a service is renamed, or is a rival that runs the same
+        program.
+        """
         state = self._state
         service = state.services.get(task.service_id)
         for other in occupants.with_volumes:
