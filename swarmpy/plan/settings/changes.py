@@ -16,7 +16,9 @@ from swarmpy.plan.settings.specs import declared_by, routes_in
 _SERVICE = re.compile(r"[A-Za-z0-9._-]{1,63}")
 _FORM = "write SERVICE=ROUTE, as in web=shop.example.com or web=shop.example.com,port=8000"
 _OUTLAST = (*routes.RESTRICTIONS, "maintenance", "max-requests")
-"""The options that stay when `--route` gives a route again, as a pipeline does with each deployment."""
+"""The options that a route keeps when `--route` gives it again, as a CI pipeline does with each
+deployment.
+"""
 
 
 def parse(flag: str) -> tuple[str, list[str]]:
@@ -62,7 +64,7 @@ def with_routes(settings: StackSettings, added: Iterable[tuple[str, str]]) -> St
 
 
 def without_routes(settings: StackSettings, addresses: Collection[str]) -> StackSettings:
-    """Return the settings without all that they have for these addresses."""
+    """Return the settings without any route or protection for these addresses."""
     return replace(
         settings,
         routes={key: one for key, one in settings.routes.items() if key not in addresses},

@@ -27,7 +27,10 @@ def protections(route: Route) -> RouteOptions:
 
 
 def _inherited(found: RouteOptions, source: str, route: Route) -> RouteOptions:
-    """Return what a route gets of the protections of the address `source`."""
+    """Return the protections of the address `source` that `route` inherits.
+
+    `match` is inherited only on the same path.
+    """
     is_same_path = source.partition("/")[2] == route.path[1:]
     return {key: values for key, values in found.items() if key != MATCH or is_same_path}
 
@@ -39,7 +42,10 @@ def with_options(route: Route, changes: RouteOptions) -> Route:
 
 
 def with_flags(route: Route, flags: RouteOptions) -> Route:
-    """Like `with_options`, for those of a `RouteSetting`."""
+    """Like `with_options`, for the options of a `RouteSetting`.
+
+    Its `deny` networks add to the route's, unless they include NONE.
+    """
     added = flags.get("deny", ())
     networks = added[1:] if NONE in added else (*route.deny, *added)
     return with_options(route, flags | {"deny": tuple(dict.fromkeys(networks))})
@@ -114,7 +120,10 @@ class Merge:
         return self.settings.routes.get(address, NO_SETTING)
 
     def _placed(self) -> Iterator[_Placed]:
-        """Yield the file's routes that no flag replaces, also as copies by a YAML anchor, and the flags'."""
+        """Yield the routes that flags give, and the file's routes that no flag replaces.
+
+        A replaced route is also left out where a YAML anchor has copied it to another service.
+        """
         given = self.settings.routes.items()
         present = {*self.written, *self.running}
         hidden = {address for address, setting in given if setting.service in present}
@@ -128,8 +137,10 @@ class Merge:
                 yield from self._given(with_flags(routes.parse_route(address), setting.options), setting)
 
     def _given(self, route: Route, setting: RouteSetting) -> Iterator[_Placed]:
-        """Yield a flag's route with the restrictions of the one that it replaces, and that one's protected
-        paths. Their requests would otherwise fall to the flag's route.
+        """Yield a flag's route with the restrictions of the file's route that it replaces.
+
+        Also yield the protected paths below the replaced route, because their requests would otherwise fall
+        to the flag's route.
         """
         own = self.written[setting.service]
         same = self._in_file.get(route.address)
@@ -162,7 +173,7 @@ class Merge:
         if route.redirect:
             return {}
         if parent := routes.serving(_all(result), route):
-            # A file that protects a path itself may leave one below it open, such as a webhook's.
+            # If the file itself protects a path, it may leave a path below that open, such as a webhook's.
             exempt = {} if self._setting(route.address).service else self.said.get(parent.address, {})
             flags = self._setting(parent.address).options
             found = _inherited(protections(parent), parent.address, route)
@@ -175,7 +186,10 @@ class Merge:
         return _inherited(protections(before), before.address, route)
 
     def _keep_closed(self, address: str, kept: RouteOptions, result: dict[str, list[Route]]) -> None:
-        """Keep a protected address that the release lacks from falling to a route that admits others."""
+        """Keep a protected address closed although the release has no route for it.
+
+        Its requests would otherwise fall to a broader route that admits more clients.
+        """
         flags = {key: one for key, one in self._setting(address).options.items() if key in PROTECTIONS}
         wanted = with_flags(with_options(routes.parse_route(address), kept), flags)
         parent = routes.serving(_all(result), wanted)
@@ -194,7 +208,9 @@ class Merge:
 
 
 def _replaced_by(given: Route, written: Sequence[Route]) -> list[Route]:
-    """Return the file's routes for the host that most likely stands for that of a flag's route."""
+    """Return the file's routes that a flag's route replaces: those whose host most likely stands for the
+    flag's host.
+    """
 
     def likeness(route: Route) -> tuple[bool, ...]:
         is_namesake = route.host.partition(".")[0] == given.host.partition(".")[0]

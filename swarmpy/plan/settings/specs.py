@@ -37,7 +37,7 @@ def _is_suspended(spec: ServiceSpec) -> bool:
 
 
 def routes_in(declared: Declared) -> tuple[Route, ...]:
-    """Return its routes."""
+    """Return the routes in `declared`."""
     return routes.parse(declared.routes) if declared.routes else ()
 
 
@@ -62,13 +62,13 @@ def with_values(text: str, values: Declared) -> str:
 
 
 def without_settings(text: str, settings: StackSettings) -> str:
-    """Return a spec that includes these settings as its release declared it."""
+    """Return a spec as its release declared it, by removing these settings from it."""
     declared = settings.declared.get(service_view(text).name)
     return with_values(text, declared) if declared else text
 
 
 def comparable(text: str) -> ServiceSpec:
-    """Return a spec in a form that a setting leaves no trace in, once it has ended."""
+    """Return a spec in a normal form, in which a setting that has ended leaves no trace."""
     spec = parse_spec(text)
     labels = spec.get("Labels", {})
     if found := routes.routes_of(labels):
@@ -170,7 +170,10 @@ def _protections_in(views: Mapping[str, ServiceSpec], known: Mapping[str, Route]
 def _without_ended_options(
     settings: StackSettings, before: Mapping[str, Route], after: Mapping[str, Route]
 ) -> StackSettings:
-    """End each option that the file has changed itself, unless it is a protection that a flag has set."""
+    """Remove each route option from the settings that the file has since changed itself.
+
+    A protection that a flag has set stays.
+    """
     result = {}
     for address, setting in settings.routes.items():
         flags = dict(setting.options)
@@ -192,7 +195,10 @@ def _without_ended_options(
 def _without_ended_stops(
     settings: StackSettings, old: Mapping[str, Declared], new: Mapping[str, Declared], occasion: Occasion
 ) -> StackSettings:
-    """End the counts that were set by hand. Only a stop outlasts a commit, if that has the same count."""
+    """Remove the replica counts that were set by hand from the settings.
+
+    Only a stop (a count of 0) outlasts a commit, and only if the commit leaves the declared count unchanged.
+    """
     replicas = dict(settings.replicas)
     suspended = set(settings.suspended)
     for name, own in new.items():
@@ -212,7 +218,8 @@ def with_routes(text: str, found: Iterable[Route]) -> str:
 def with_listeners(text: str, original: str, present: Iterable[Route]) -> str:
     """Return a restored spec whose routes reach its tasks as in the `original` one.
 
-    The port, protocol and probe belong to the code. A route that is newer than that keeps its `present` port.
+    The port, protocol and probe belong to the code, so they are restored with it. A route that is newer than
+    the `original` spec keeps its `present` port.
     """
     earlier = {route.address: route for route in service_view(original).routes if not route.redirect}
     ports = {route.address: route.port for route in present}
@@ -243,7 +250,8 @@ def restored(
     stops = {name: count for name, count in settings.replicas.items() if not count}
     declared = text
     if earlier and (values := earlier.declared.get(service.name)):
-        count = service_view(text).replicas or values.replicas  # a count by hand is no setting
+        # a replica count that was set by hand is not treated as a setting
+        count = service_view(text).replicas or values.replicas
         declared = with_values(text, replace(values, replicas=count))
     _, texts = apply(state, replace(settings, replicas=stops), {service.name: declared}, "rollback")
     if after_failure and not service_view(text).routes:
