@@ -58,8 +58,9 @@ def _nodes_by_service(state: ClusterState, name: str) -> dict[str, set[str]]:
 
 
 def _writers(state: ClusterState, volume: Volume) -> tuple[VolumeUser, ...]:
-    """Return the slots that have written to this copy of a local volume. Those that have left it count until
-    a user has chosen another copy.
+    """Return the slots that have written to this copy of a local volume.
+
+    Slots that have left the copy count until a user has chosen another copy.
     """
     if volume.unwritten or volume.moved_to or not is_local(volume):
         return ()

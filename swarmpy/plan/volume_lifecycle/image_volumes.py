@@ -39,7 +39,9 @@ def kept_file_warnings(state: ClusterState, service: Service) -> list[str]:
 
 
 def update_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
-    """Warn if the update replaces a task whose successor lacks the data in its volumes without a name."""
+    """Warn if the update replaces a task, and its successor will lack the data in the task's unnamed
+    volumes.
+    """
     if old is None or old.spec_version == new.spec_version or new.view.is_job:
         return
     for task in state.tasks_of(old.id):

@@ -60,7 +60,10 @@ def plan(_now: int, state: ClusterState) -> Plan:
 
 
 def shared_volumes(state: ClusterState, service: Service) -> tuple[SharedVolume, ...]:
-    """Return what the service shares. What its replicas have shared stays so when it is scaled down."""
+    """Return the volumes that the service shares.
+
+    A volume that its replicas have shared stays shared when the service is scaled down.
+    """
     latest = service.requested
     versions = [service] if latest is service else [service, latest]
     mounted = {name: volume for item in versions for name, volume in common_volumes(state, item).items()}
@@ -131,7 +134,8 @@ def _is_split(state: ClusterState, service: Service, name: str) -> bool:
     """Return whether sharing the volume would take a task away from the copy that it has.
 
     That is so if the volume and the slots' other data are on several nodes, or if a reader's constraints keep
-    it on a copy of its own. Outside Compose, excluding another service's copy asks for a new one.
+    it on a copy of its own. Outside Compose, constraints that exclude the node of another service's copy are
+    taken to ask for a separate copy.
     """
     copies = current_copies(state, name, [service])
     nodes = {item.node_id for item in copies}

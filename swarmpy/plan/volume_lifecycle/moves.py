@@ -45,7 +45,10 @@ def volumes_moving_with(state: ClusterState, name: str, node_id: str) -> tuple[s
 
 
 def _companions(state: ClusterState, name: str, node_id: str) -> Iterator[str]:
-    """Yield the local volumes of the volume's users. A removed service may come back, and need all of its."""
+    """Yield the local volumes that this volume's users have on the node.
+
+    A removed service counts too, because it may come back and need all of its volumes.
+    """
     for task in _with_partners(state, next_tasks(state, [name], node_id)):
         for other, requested in task_volumes(state, task, node_id).items():
             volume = state.volume_on(other, node_id)
@@ -120,8 +123,8 @@ def startable_moves(
 ) -> list[tuple[VolumeMove, list[Volume]]]:
     """Return the moves that can start beside those `running` (by ID), each with its volumes.
 
-    A node sends one at a time, and a service stops for one at a time. Those that an earlier leader began
-    come first, and then the oldest.
+    A node sends one move at a time, and a service is stopped for one move at a time. Moves that an earlier
+    leader began come first, and then the oldest.
     """
     groups: dict[str, tuple[VolumeMove, list[Volume]]] = {}
     for volume in state.moving_volumes():
@@ -147,10 +150,11 @@ def choose_target(
     arriving: Mapping[str, list[Task]],
     failed_on: Sequence[str] = (),
 ) -> str:
-    """Return the ID of the least loaded node that fits the volumes' users. Nodes in `failed_on` come last,
-    and before them those with data of their own, which refuse the move, those with a nearly full disk, and
-    those with an old copy that must be kept.
-    Raises FailedPrecondition if no node fits, or the volumes must not move unasked.
+    """Return the ID of the least loaded node that fits the volumes' users.
+
+    Some nodes rank lower, in this order: those with an old copy that must be kept, those with a nearly full
+    disk, those with data of their own (which refuse the move), and last those in `failed_on`. Raises
+    FailedPrecondition if no node fits, or if the volumes must not move unless a user asks.
     """
     for task in next_tasks(state, names, source):
         if advice := partial_restore_advice(state, task):

@@ -114,7 +114,7 @@ def departure_warnings(state: ClusterState, node: Node, tasks: Iterable[Task]) -
                 moving.setdefault(name, set()).add(user.name)
                 continue
             if sites and sites.node_ids == {node.id} and is_pinned(state, service, task):
-                continue  # it follows when the user moves the task
+                continue  # the volume follows when the user moves the task
             outcome = (
                 f"waits until it can run there again, or until 'swarmpy volume move {name} --to NODE'"
                 if is_pinned(state, service, task)
@@ -133,8 +133,9 @@ def _move_warning(name: str, users: set[str], node: Node) -> str:
 
 
 def obstacle_to_moving(state: ClusterState, name: str, node: Node) -> str | None:
-    """Return "" if the leader will move the volume off the changed node, or why it cannot, or None if it will
-    not try.
+    """Return why the leader cannot move the volume off the changed node, or "" if it will move it.
+
+    Return None if it will not try.
     """
     names = volumes_moving_with(state, name, node.id)
     volumes = (state.volume_on(item, node.id) for item in names)

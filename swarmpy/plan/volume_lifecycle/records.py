@@ -39,7 +39,10 @@ MAX_REMOVED_SERVICES = 20
 
 
 def has_run(task: Task) -> bool:
-    """Return whether the task has been running. One that never became healthy does not tie its slot down."""
+    """Return whether the task has been running.
+
+    A task that never became healthy does not tie its slot to a node.
+    """
     return task.status.state in (TaskState.RUNNING, TaskState.COMPLETE) or task.ran_for > 0
 
 
@@ -125,7 +128,7 @@ class _Recorder:
         self.changed: dict[str, Volume] = {}
         self._state = state
         self._claimed: dict[VolumeUser, list[str]] = {}
-        """IDs of the volumes that each user got here."""
+        """The IDs of the volumes that this recorder has given to each user."""
         self._ran: dict[tuple[str, VolumeUser], list[Task]] = {}
         """The tasks that have run, by service ID and slot."""
         for service_id in service_ids:
@@ -220,7 +223,10 @@ class _Recorder:
         )
 
     def _leaving(self, old: Volume, new: Volume, user: VolumeUser) -> set[VolumeUser]:
-        """Return the slots that go with `user`: all, if a shared volume has moved since a restored backup."""
+        """Return the slots that move from the copy `old` to `new` along with `user`.
+
+        All slots do if a shared volume has moved since the backup that the cluster was restored from.
+        """
         has_moved = old.restored_from and old.name == new.name and old.name in shared_by(self._state.services)
         return {item for item in old.users if item.slot} if has_moved else {user}
 
@@ -239,8 +245,10 @@ def _note_single_writer(state: ClusterState, task: Task, volume: Volume) -> Volu
 
 
 def _make_room(state: ClusterState, users: tuple[VolumeUser, ...], new: VolumeUser) -> tuple[VolumeUser, ...]:
-    """Forget one removed service if there are too many. The one named most like the new user goes, because
-    such numbers come from one-off services with generated names.
+    """Return the users without one removed service, if they include too many removed services.
+
+    The service that is forgotten is the one named most like the new user, because so many removed services
+    come from one-off services with generated names.
     """
     if new in users or len(users) < MAX_REMOVED_SERVICES:
         return users

@@ -1,5 +1,7 @@
-"""Under the affinities `auto` and `shared`: moves single-writer and shared volumes off nodes that their tasks
-must leave, and brings their other tasks to them.
+"""Plans the automatic moves of volumes, under the affinities `auto` and `shared`.
+
+It moves single-writer and shared volumes off nodes that their tasks must leave, and brings the volumes' other
+tasks to them.
 
 This only records the moves; manager/volumes/mover.py carries them out. A drain leaves a task running while
 its volume has a move.
@@ -156,8 +158,9 @@ def _gather_sharers(state: ClusterState) -> Iterator[Change]:
 
 
 def _is_as_before_upgrade(state: ClusterState, name: str) -> bool:
-    """Return whether all tasks that mount the volume started before the cluster adopted the defaults. Those
-    must not move them, so they are brought together only once one is replaced.
+    """Return whether all tasks that mount the volume started before an upgrade gave the cluster new defaults.
+
+    New defaults must not move running tasks, so these are brought together only once one of them is replaced.
     """
     if state.cluster is None or not state.cluster.upgraded_at:
         return False

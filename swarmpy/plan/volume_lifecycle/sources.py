@@ -22,7 +22,10 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def _slots(volume: Volume | SavedVolume | BindSource) -> set[VolumeUser]:
-    """Return the users that take their data along. A global service has other data on each node."""
+    """Return the users whose data follows them from node to node.
+
+    A global service is left out, because it has different data on each node.
+    """
     return {user for user in volume.users if user.slot}
 
 
@@ -75,8 +78,10 @@ def restore_from(entry: SavedVolume, restore_id: str) -> VolumeRestore:
 def choose_entry(
     state: ClusterState, manifest: Manifest, name: str, *, source: str = "", target: str = ""
 ) -> SavedVolume:
-    """Return the entry of the node `source` (an ID or a hostname), or else the only current one. Of several,
-    the one that is lost counts, or else that of the node with the ID `target`. Raises ClusterError.
+    """Return the snapshot's entry to restore for the volume `name`. Raises ClusterError.
+
+    That is the entry of the node `source` (an ID or a hostname), or else the only current entry. If there are
+    several, it is the entry whose node is lost, or else that of the node with the ID `target`.
     """
     entries = [entry for entry in manifest.volumes if entry.name == name]
     if not entries:
@@ -139,7 +144,8 @@ def request(
     is_up = is_reachable(state.nodes.get(node_id))
     if name != entry.name:
         restore = replace(restore, labels={})
-    # As from another cluster: nothing but its name says where the snapshot's only copy belongs.
+    # The entry is untraced if only its name says where the snapshot's one copy belongs, as when the snapshot
+    # is from another cluster.
     is_untraced = holder is None and not is_up and sum(one.name == name for one in manifest.volumes) == 1
     goes_by_name = name != entry.name or (is_untraced and overwrite)
     if goes_by_name and (meant := _node_meant(state, name, found_on, source=node_id, target=target)):
@@ -162,7 +168,7 @@ def request(
     for other in companions:
         companion = record_of(state, other, node_id)
         if companion is None or other == name or (companion.left_by and not companion.users):
-            continue  # an earlier request may have restored only that one
+            continue  # an earlier request may have restored only that volume
         if found := entry_for(state, manifest, companion):
             restores[other] = replace(restore_from(found, restore_id), overwrite=overwrite)
     return _checked(state, RestoreVolumes(node_id=node_id, restores=restores, target=target))

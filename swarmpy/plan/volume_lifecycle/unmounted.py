@@ -16,7 +16,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def findings(state: ClusterState, service: Service) -> list[tuple[str, str]]:
-    """Return what is wrong, and what to do, if the image declares no volume and the task has no mount."""
+    """Return what is wrong and what to do, for a known database whose data is in no volume or mount."""
     tasks = (state.task_map_of(service.id) or {}).values()
     task = next((task for task in tasks if task.desired is task.status.state is TaskState.RUNNING), None)
     if task is None or service.view.is_job or affinity_of(state, service) == NONE:
