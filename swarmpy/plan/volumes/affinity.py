@@ -87,8 +87,9 @@ def spreads_on_purpose(spec: ServiceSpec) -> bool:
 
 
 def exclusive_volumes(state: ClusterState, service: Service | None, task: Task) -> set[str]:
-    """Return the names of the task's single-writer volumes, if its affinity protects them. A global task is
-    the only replica on its node.
+    """Return the names of the task's single-writer volumes, if its affinity protects them.
+
+    A global service's task counts as a single writer, because it is the only replica on its node.
     """
     if service is None or not volume_mounts(task.template) or not protects_data(state, service):
         return set()
@@ -120,8 +121,10 @@ def contested_volumes(state: ClusterState, service: Service | None, old: Task, n
 
 
 def stays_local(state: ClusterState, volume: NamedVolume) -> bool:
-    """Return whether a mount gets node-local storage. The Engine ignores its definition of a volume that
-    exists, such as an NFS share.
+    """Return whether a mount gets node-local storage.
+
+    The volume's existing copies count too, because the Engine ignores the mount's definition if the volume
+    already exists, for example as an NFS share.
     """
     copies = state.volumes_named(volume.name)
     return is_local(volume) and (not copies or any(map(is_local, copies)))
@@ -130,7 +133,7 @@ def stays_local(state: ClusterState, volume: NamedVolume) -> bool:
 def owners(state: ClusterState, service: Service | None, volume: NamedVolume) -> list[Service]:
     """Return the other services whose single-writer volume this is, and whose node `service` must share.
 
-    A job draws only readers to its node: a backup job must not gather the replicas of a service.
+    A job attracts only readers to its node, because a backup job must not gather a service's replicas there.
     """
     if service is None or not protects_data(state, service) or not stays_local(state, volume):
         return []

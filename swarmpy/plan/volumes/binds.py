@@ -1,7 +1,7 @@
 """Writable bind mounts: the nodes on which a task finds its data, and the surveys that look for it.
 
 The rules are those of `stack deploy`, which can also create a source or refuse a file. A slot stays where it
-last ran. One that has never run joins a service of its stack, or else goes where the source is not empty.
+last ran. A slot that has never run joins a service of its stack, or else goes where the source is not empty.
 """
 
 import posixpath
@@ -42,7 +42,10 @@ class Sites:
 
 
 def recorded_paths(task: Task) -> tuple[str, ...]:
-    """Return the task's bind sources to put on record. A global task never moves, and a job fails over."""
+    """Return the task's bind sources to put on record.
+
+    There are none for a global task, which never moves, or for a job, which fails over.
+    """
     return data.bound_paths(task.template) if task.slot and not (task.job or task.one_off) else ()
 
 
@@ -101,7 +104,8 @@ def sites(state: ClusterState, service: Service | None, task: Task) -> Sites | N
         return None
     if found.node_ids:
         return found
-    # The constraints exclude all data. A new service thereby asks for a source of its own.
+    # The constraints exclude every node with data. For a new service, that means that it wants a source of
+    # its own.
     is_new = not (task.replaces or service.previous_spec)
     was_asked = task.binds_surveyed and is_reachable(state.nodes.get(last))
     if is_new or not own or (was_asked and all(item.content == "empty" for item in own)):
@@ -119,7 +123,10 @@ def _own(records: list[BindSource], task: Task) -> list[BindSource]:
 
 
 def _is_allowed(state: ClusterState, task: Task, item: BindSource) -> bool:
-    """Return whether the constraints allow the source's node. Only naming another excludes a removed one."""
+    """Return whether the task's constraints allow the source's node.
+
+    A removed node is allowed for a slot that used the source, unless a constraint names another node.
+    """
     expressions = task.view.placement.constraints
     if (node := state.nodes.get(item.node_id)) is not None:
         return constraints.node_matches(expressions, node)
@@ -196,7 +203,10 @@ def next_survey(state: ClusterState) -> ReportBindSources | None:
 
 
 def _has_rejoined(state: ClusterState, item: BindSource, node: Node) -> bool:
-    """Return whether `node` is the lost node of a source in use, under a new ID. A restore does that."""
+    """Return whether `node` is the lost node of a source in use, and has joined again under a new ID.
+
+    That happens after a restore.
+    """
     lost = state.nodes.get(item.node_id)
     if not item.users or node.hostname != item.node_name or is_reachable(lost) or not is_reachable(node):
         return False

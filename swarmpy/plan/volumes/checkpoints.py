@@ -1,4 +1,4 @@
-"""What updates wait for while a checkpoint is taken or put back, and what users are told about it."""
+"""Says what an update waits for while a checkpoint is taken or restored, and words the messages about it."""
 
 from datetime import UTC, datetime
 
@@ -47,14 +47,15 @@ def changes_major_version(old_spec: str, new_spec: str) -> bool:
 
 
 def is_changing_major_version(service: Service) -> bool:
-    """Return whether an update to such a version is in progress."""
+    """Return whether an update that gives a known database another major version is in progress."""
     is_updating = service.update is not None and service.update.state == "updating"
     return is_updating and changes_major_version(service.previous_spec, service.spec)
 
 
 def returns_data(state: ClusterState, service: Service, image: str) -> bool:
-    """Return whether a rollback to `image` finds its own data, because no client is known to have reached
-    the newer one since the checkpoint.
+    """Return whether a rollback to `image` also restores that image's data from the checkpoint.
+
+    It does if no client is known to have reached the newer image since the checkpoint.
     """
     checkpoint = of_service(state, service.name)
     if checkpoint is None or checkpoint.image != image:
@@ -80,7 +81,7 @@ def delays_start(state: ClusterState, task: Task) -> bool:
 
 
 def delays_stop(state: ClusterState, service: Service) -> bool:
-    """Return whether the old task goes on serving, because its volumes are being copied ahead."""
+    """Return whether the old task goes on serving, because its volumes are being copied before it stops."""
     checkpoint = of_service(state, service.name)
     return checkpoint is not None and checkpoint.phase == "copying"
 
@@ -112,7 +113,10 @@ def time_of(checkpoint: Checkpoint) -> str:
 
 
 def restore_advice(state: ClusterState, checkpoint: Checkpoint) -> str:
-    """Return the command that brings back image and data, and what it loses. It needs the copy's node."""
+    """Return advice on the command that restores the image and the data, and on what that loses.
+
+    The command needs the node that has the copy.
+    """
     advice = (
         f"run 'swarmpy service restore {checkpoint.service}' to return to the image and the data of "
         f"{time_of(checkpoint)}, without what was written since"

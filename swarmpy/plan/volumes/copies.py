@@ -1,4 +1,6 @@
-"""The copies of a volume that nodes keep after a slot has gone elsewhere, and what replacing one loses."""
+"""The old copies of a volume that nodes keep after a slot has moved elsewhere, and what replacing such a copy
+would lose.
+"""
 
 import re
 from collections.abc import Collection, Iterator, Sequence
@@ -29,7 +31,8 @@ def is_left(volume: Volume) -> bool:
 def is_replaceable(state: ClusterState, name: str, node_id: str) -> bool:
     """Return whether the node has an old copy of a volume or bind source, which blocks no operation.
 
-    A source's record does not list former users, but snapshots list only sources that tasks wrote to.
+    A bind source's record does not list former users. The snapshots are consulted instead, because they list
+    only sources that tasks wrote to.
     """
     if is_path(name):
         return (name, node_id) in volume_entries(state) and not new_volume(state, name, node_id).users
@@ -68,7 +71,7 @@ def start_elsewhere(state: ClusterState, user: VolumeUser, names: Collection[str
 
 
 def occupied_message(node: str, names: Sequence[str], *, draining: bool) -> str:
-    """Explain a refusal to replace volumes that are no old copies."""
+    """Return the error message for a refusal to replace volumes that are not old copies."""
     found = " and ".join(f"a volume {name} that is not empty" for name in names)
     advice = "export it first, then remove it" + ("" if draining else " or use --overwrite")
     return f"node {node} has {found}: {advice}"
@@ -80,7 +83,7 @@ def kept_name(name: str, at: int) -> str:
 
 
 def renamed(state: ClusterState) -> Iterator[tuple[str, Volume]]:
-    """Yield the old copies that are kept under another name and unused, each after its former name."""
+    """Yield (former name, volume) for each unused old copy that is kept under another name."""
     for volume in state.volumes:
         if not volume.users and (found := _KEPT.fullmatch(volume.name)):
             yield found[1], volume

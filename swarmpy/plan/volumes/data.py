@@ -39,14 +39,16 @@ from swarmpy.plan.volumes.mounts import (
 from swarmpy.state.cluster_state import ClusterState
 
 Kind = Literal["volume", "anonymous", "image", "bind", "remote"]
-"""A named volume, one without a name, an image's `VOLUME` or a path, each on the task's node; or a volume or
-path on a network file system or of a plugin.
+"""The kinds of storage.
+
+A named volume, an anonymous volume, an image's `VOLUME` and a bind mount are on the task's node. "remote" is
+a volume or path on a network file system, or a plugin's volume.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Storage:
-    """A mount whose files outlast the task's process. A tmpfs is none."""
+    """A mount whose files outlast the task's process, so not a tmpfs."""
 
     kind: Kind
     source: str

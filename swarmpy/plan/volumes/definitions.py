@@ -1,5 +1,7 @@
-"""Volumes whose mounts now name another share or folder. The Engine ignores the options of a volume that
-exists, so the node removes it once no container runs on it, and the next one creates it again.
+"""Recreates volumes whose mounts now name another network share or folder.
+
+The Engine ignores the options of a volume that exists. So the node removes the volume once no container runs
+on it, and the next container creates it again.
 """
 
 from collections.abc import Iterator
@@ -19,7 +21,10 @@ def differs(one: Definition, other: Definition) -> bool:
 
 
 def is_outside(volume: Definition) -> bool:
-    """Return whether removing the volume deletes no data. A plugin may delete it."""
+    """Return whether the volume's data lies outside the Engine, so that removing the volume deletes none.
+
+    A plugin's volume does not count, because the plugin may delete the data.
+    """
     return volume.driver == "local" and "device" in volume.options
 
 
@@ -40,8 +45,9 @@ def tasks_in_the_way(state: ClusterState, wanted: NamedVolume, node_id: str) -> 
 
 
 def is_due(state: ClusterState, node_id: str, existing: Definition, wanted: NamedVolume) -> bool:
-    """Return whether the node creates the volume again for the next task that is not on record. It does not
-    if the last one ran on the old volume in spite of the same mount.
+    """Return whether the node creates the volume again for the next task whose volumes are not recorded yet.
+
+    It does not if the last recorded task had the same mount and still ran on the old volume.
     """
     if not is_recreated(existing, wanted):
         return False

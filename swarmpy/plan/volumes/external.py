@@ -31,7 +31,9 @@ def unrecorded_names(state: ClusterState, spec: ServiceSpec) -> set[str]:
 
 
 def expected_names(state: ClusterState, specs: Iterable[ServiceSpec]) -> set[str]:
-    """Return the volumes that are no typing error: a deployed service mounts them, or `specs` define them."""
+    """Return the volume names that cannot be typing errors, because a deployed service mounts them or `specs`
+    define them.
+    """
     deployed = (one.view for service in state.services for one in (service, service.requested))
     names = {mount.source for spec in deployed for mount in _volume_mounts(spec)}
     mounts = (mount for spec in specs for mount in _volume_mounts(spec))

@@ -27,8 +27,8 @@ def is_out_of_reach(volume: Volume) -> bool:
 def options_on(state: ClusterState, volume: Volume, node_id: str) -> dict[str, str]:
     """Return the driver options with which a restore creates the volume on a node.
 
-    A record may have them from its own node, which must not choose where another node writes. There, a volume
-    is bound to a folder only if a service's spec says so.
+    The record's options may have been reported by its own node, and one node must not choose where another
+    node writes. On another node, the volume is therefore bound to a folder only if a service's spec says so.
     """
     if node_id == volume.node_id or not path_of(volume):
         return volume.options

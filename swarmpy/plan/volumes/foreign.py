@@ -1,8 +1,8 @@
 """Foreign writers: running containers that are no tasks of the cluster, and mount a source writable.
 
-Each node reports its own in its description. A service must not begin to write beside one, since that may
-be a second server on a database's files. Admission refuses such a spec, and the scheduler holds back a first
-task if the writer is reported only later. A service that has used the source is never held back.
+Each node reports its foreign writers in its description. A service must not begin to write beside one, since
+that may be a second server on a database's files. Admission refuses such a spec, and the scheduler holds back
+a first task if the writer is reported only later. A service that has used the source is never held back.
 """
 
 import posixpath
@@ -40,7 +40,10 @@ class Conflict(NamedTuple):
 
     @property
     def remedy(self) -> str:
-        """The two ways out. A container that is only stopped may start again with its Engine."""
+        """The two remedies: stop the container for good, or allow both writers.
+
+        Merely stopping the container is not enough, because it may start again with its Engine.
+        """
         name = self.writer.container
         stop = f"docker update --restart no {name} && docker stop {name}"
         if self.writer.project:
@@ -57,7 +60,10 @@ def writers_of(state: ClusterState, source: str) -> list[tuple[Node, ForeignWrit
 
 
 def _written(mounts: Iterable[Mount]) -> dict[str, Mount]:
-    """Return the mounts that may get data, by source. Many containers mount system paths without `:ro`."""
+    """Return the mounts that may get data, by source.
+
+    System paths are left out, because many containers mount them without `:ro`.
+    """
     writable = (one for one in mounts if (one.may_be_data if one.type == "bind" else one.may_store_data))
     return {posixpath.normpath(one.source): one for one in writable if one.source}
 
@@ -66,7 +72,8 @@ def _conflicts(
     state: ClusterState, service: str, mounts: dict[str, Mount], constraints: tuple[str, ...]
 ) -> Iterator[Conflict]:
     """Yield the writers on the nodes that meet `constraints`, and on any node for network storage."""
-    if not gate_is_open(state):  # until then, the choice cannot be made
+    # until the gate opens, users cannot make the choice that allows other writers
+    if not gate_is_open(state):
         return
     for source, mount in mounts.items():
         volume = requested_volume(mount)
@@ -123,7 +130,9 @@ def for_first_use(state: ClusterState, task: Task) -> Wait | None:
 
 
 def _has_used(state: ClusterState, service: Service, source: str, node_id: str) -> bool:
-    """Return whether a task of the service has had the source: on this node, or without an ID on any."""
+    """Return whether a task of the service has used the source on the node `node_id`, or on any node if that
+    is "".
+    """
     records: list[Volume | BindSource] = [*state.volumes_named(source), *state.bind_sources_at(source)]
     users = (user for item in records if node_id in ("", item.node_id) for user in item.users)
     started = (one for one in state.tasks_of(service.id) if one.status.container_id)

@@ -38,8 +38,9 @@ class Home:
 def find_home(state: ClusterState, task: Task, service: Service | None = None) -> Home | None:
     """Return where the data of a replicated task's slot is, or None if it has none on any node.
 
-    Volumes that are spread over nodes, as after an import, count for the node with most, then the newest. A
-    restored one outranks them, since the others may be lost. `service` is for a spec that is not stored yet.
+    If the volumes are spread over nodes, as after an import, the node with the most volumes wins, and then
+    the node with the newest. A node with a restored volume outranks both, since the other volumes may be
+    lost. `service` is for a spec that is not stored yet.
     """
     service = service or state.services.get(task.service_id)
     user = user_of(task)
@@ -131,7 +132,10 @@ def is_pinned(state: ClusterState, service: Service | None, task: Task) -> bool:
 
 
 def _only_data(state: ClusterState, service: Service | None, requested: NamedVolume) -> Volume | None:
-    """Return the one copy with data of a volume that is only read. Any other node would give an empty one."""
+    """Return the only copy with data of a volume that the task just reads, or None.
+
+    On any other node, the task would get an empty volume.
+    """
     if requested.writable or not protects_data(state, service) or not stays_local(state, requested):
         return None
     copies = [item for item in state.volumes_named(requested.name) if has_data(item)]
@@ -157,8 +161,10 @@ def _in_use(state: ClusterState, copies: list[Volume]) -> bool:
 def _owners_copies(
     state: ClusterState, service: Service | None, task: Task, requested: NamedVolume
 ) -> list[Volume]:
-    """Return the copies of the volume that its single writers use. Constraints that exclude such a node ask
-    for a volume of the task's own, unless it has `volumes_from`.
+    """Return the copies of the volume that its single writers use.
+
+    A copy is left out if the task's constraints exclude its node, because they then ask for a separate
+    volume. That does not apply to a task with `volumes_from`.
     """
     names = {owner.name for owner in owners(state, service, requested)}
     copies = [
@@ -171,9 +177,11 @@ def _owners_copies(
 
 
 def _inherited(state: ClusterState, service: Service | None, task: Task, name: str) -> list[Volume]:
-    """Return the existing data for a slot that has never used the volume: imports, else copies that other
-    services wrote to, else those that a survey found, else those of readers. A name that all slots share
-    goes to the first slot only, so that the others still spread.
+    """Return the existing copies that a slot inherits if it has never used the volume.
+
+    In order of preference, these are imports, copies that other services wrote to, copies that a survey
+    found, and copies of readers. If all slots use the same volume name, only the first slot inherits, so that
+    the others still spread over the nodes.
     """
     if task.slot_key != 1 and name in task_volumes(state, replace(task, slot=task.slot + 1), "", service):
         return []

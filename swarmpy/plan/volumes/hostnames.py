@@ -31,7 +31,11 @@ def kept_hostname(state: ClusterState, service: Service | None, task: Task) -> K
 
 
 def _may_keep(task: Task) -> bool:
-    """Tools that use the Docker API take their hostname for the ID of their container."""
+    """Return whether the task is of a kind that may keep a stored hostname.
+
+    A task that uses the Docker API is not, because such tools take their hostname for the ID of their
+    container.
+    """
     container = task.view.container
     if container.hostname or task.job or task.one_off or task.is_canary or task.status.state in TERMINAL:
         return False

@@ -1,8 +1,8 @@
 """Keeps the volumes that only an image declares (`VOLUME`), each for its slot.
 
-The Engine makes such a volume up for the first task. Once the node has reported its name, that task and its
-successors have a mount of it in their copy of the template, so everything else treats it as a named volume.
-The same goes for the anonymous volumes of a task that started before its affinity gave them names.
+The Engine creates an anonymous volume for the first task. Once the node has reported its name, that task and
+its successors have a mount of it in their copy of the template, so everything else treats it as a named
+volume. The same goes for the anonymous volumes of a task that started before its affinity gave them names.
 
 Where tasks run side by side, a volume is kept only once it has data, so that an unused one ties nothing down.
 """
@@ -43,13 +43,16 @@ def runs_one_task(service: Service) -> bool:
 
 
 def _asks_for_start_first(service: Service) -> bool:
-    """The order that a route gives by default does not count."""
+    """Return whether the spec itself sets the order start-first.
+
+    The order that a route gives by default does not count.
+    """
     config = service.view.update_config
     return config is not None and config.order == "start-first"
 
 
 def may_keep(state: ClusterState, service: Service) -> bool:
-    """Return whether the service's slots get any volume of their image again."""
+    """Return whether the service's slots may keep their image's volumes from one task to the next."""
     return not service.view.is_job and protects_data(state, service)
 
 
@@ -59,7 +62,10 @@ def applies_to(state: ClusterState, service: Service) -> bool:
 
 
 def is_optional(state: ClusterState, service: Service | None, volume: NamedVolume) -> bool:
-    """Return whether this is the image's volume of one replica among several, which does not wait for it."""
+    """Return whether this is an image's volume of one replica among several.
+
+    Such a replica does not wait for the volume.
+    """
     is_replica = bool(volume.image_path) and service is not None and not stays_at_one(service)
     return is_replica and is_automatic(state, service)
 
@@ -75,15 +81,21 @@ def for_overlap(state: ClusterState, service: Service, old: Task, new: Task) -> 
 
 
 def for_one_off(state: ClusterState, service: Service, task: Task) -> Task:
-    """Return the task without the image's volumes of one replica among several, or that no task has yet."""
+    """Return a one-off task without the image's volumes that it must not mount.
+
+    Those are the volumes of a service with several replicas, and volumes that no task has used yet.
+    """
     mounts = image_mounts(task.template).items()
     paths = {path for path, name in mounts if not (stays_at_one(service) and state.volumes_named(name))}
     return _without_mounts(task, paths)
 
 
 def with_kept_volumes(state: ClusterState, service: Service, slot: int | str, template: str) -> str:
-    """Return a new task's template (JSON) with names for its anonymous volumes, and mounts of its image's.
-    A single replica that has none takes over those of a higher slot, which may have been the last to remain.
+    """Return a new task's template (JSON) with names for its anonymous volumes, and mounts of its image's
+    kept volumes.
+
+    A single replica that has no kept volumes takes over those of a higher slot, because that slot may have
+    been the last to remain.
     """
     own, others = {}, {}
     for volume in kept_by_service(state).get(service.name, ()):
@@ -96,7 +108,10 @@ def with_kept_volumes(state: ClusterState, service: Service, slot: int | str, te
 
 
 def _owner(volume: Volume, service_name: str) -> int | str:
-    """Return the key of the slot whose volume it is. One that the first slot has taken over stays with it."""
+    """Return the key of the slot that owns the volume.
+
+    A volume that the first slot has taken over stays with that slot.
+    """
     return min(user.slot for user in volume.users if user.service == service_name) or volume.node_id
 
 
@@ -170,8 +185,9 @@ def plan(_now: int, state: ClusterState, unrecorded: Mapping[str, Task], _limit:
 def _due_volumes(state: ClusterState, service: Service, task: Task) -> dict[str, str]:
     """Return the reported volumes that should now be kept for the task's slot, by path.
 
-    None is if another node or slot has one of the names, since the report is not trusted. Nor is any while
-    the slot has another task, because either may be the one that stays.
+    Nothing is kept if another node or slot already has one of the names, since the node's report is not
+    trusted. Nothing is kept either while the slot has a second task, because either task may be the one that
+    stays.
     """
     reported = unmounted_volumes(task)
     declared = anonymous_paths(task.template)
@@ -198,7 +214,8 @@ def _keep(state: ClusterState, service: Service, task: Task, names: Mapping[str,
     cause = f"task {task.name} keeps its unnamed volumes"
     for old in kept_by_service(state).get(task.service_name, ()):
         is_own = _owner(old, task.service_name) == task.slot_key
-        if is_own and old.kept_for and names.get(old.kept_for.path, old.name) != old.name:  # by start-first
+        # a start-first update has given the slot another volume
+        if is_own and old.kept_for and names.get(old.kept_for.path, old.name) != old.name:
             yield Put(as_old_copy(state, replace(old, users=(), left_by=old.users, dismissed=True)), cause)
     for path, name in names.items():
         volume = state.volume_on(name, task.node_id) or new_volume(state, name, task.node_id)
@@ -209,8 +226,10 @@ def _keep(state: ClusterState, service: Service, task: Task, names: Mapping[str,
 
 
 def in_place_of(state: ClusterState, name: str, node_id: str) -> tuple[str, str]:
-    """Return the name and the node ID of the volume that a slot has instead of one that it has left behind,
-    as in a failover or a start-first update. Any other volume stands for itself.
+    """Return the name and node ID of the volume that replaced this one for its slot.
+
+    A slot may leave a kept volume behind in a failover or a start-first update. For any other volume, return
+    `name` and `node_id` unchanged.
     """
     old = state.volume_on(name, node_id)
     if old is not None and old.kept_for and not old.users:
@@ -222,13 +241,13 @@ def in_place_of(state: ClusterState, name: str, node_id: str) -> tuple[str, str]
 
 
 def kept_by_service(state: ClusterState) -> Mapping[str, list[Volume]]:
-    """Return the current copies by service name, oldest first."""
+    """Return the kept image volumes that are in use, by service name, oldest first."""
     return _current_copies(state.volumes)
 
 
 @cached_by_table
 def kept_volumes(volumes: Table[Volume]) -> list[Volume]:
-    """Return all copies of such volumes."""
+    """Return all copies of the kept image volumes."""
     names = {volume.name for volume in volumes if volume.kept_for}
     return [volume for volume in volumes if volume.name in names]
 

@@ -1,4 +1,5 @@
-"""Folders that the choice `keep` has made volumes, as if the service's image declared them (see kept.py).
+"""Folders that the choice `keep` has turned into volumes, as if the service's image declared them (see
+kept.py).
 
 A slot's first task with such a volume starts where the last one ran, once that has stopped. Its node then
 copies the folder from the old container.
@@ -24,7 +25,10 @@ def chosen(state: ClusterState, service: Service) -> tuple[str, ...]:
 
 
 def with_folders(state: ClusterState, service: Service, slot: int | str, template: str) -> str:
-    """Return a new task's template (JSON) with a mount for each that is in no other. A canary gets none."""
+    """Return a new task's template (JSON) with a mount for each kept folder that is not inside another mount.
+
+    A canary gets none.
+    """
     if isinstance(slot, int) and slot > MAX_REPLICAS:
         return template
     for path in chosen(state, service):
@@ -34,7 +38,9 @@ def with_folders(state: ClusterState, service: Service, slot: int | str, templat
 
 
 def source_of(state: ClusterState, task: Task) -> Task | None:
-    """Return the slot's last task to have run, if its container has the files for one of these volumes."""
+    """Return the slot's last task to have run, if its container holds the files for one of the task's kept
+    folders.
+    """
     paths = kept.image_mounts(task.template).keys()
     if not paths or paths.isdisjoint(values(state, KEEP, task.service_name)):
         return None
@@ -45,7 +51,10 @@ def source_of(state: ClusterState, task: Task) -> Task | None:
 
 
 def awaited(state: ClusterState, task: Task) -> dict[str, str]:
-    """Return the ID of that container's node by volume name, unless the node is down or drained."""
+    """Return, by volume name, the ID of the node whose container holds the kept folder's files.
+
+    Return {} if that node is down or drained.
+    """
     source = source_of(state, task)
     if source is None or not is_usable(state.nodes.get(source.node_id)):
         return {}

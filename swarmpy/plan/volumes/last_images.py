@@ -1,4 +1,4 @@
-"""The image that a removed service of a stack had, which is remembered for as long as its data is.
+"""Remembers the image of a stack's removed service for as long as the service's data is on record.
 
 A database that is deployed again must be able to read that data, whatever its tag means by then.
 """

@@ -26,7 +26,8 @@ def is_needed(
     """
     if is_dispensable(state, task, requested) or volume.provisional or not protects_data(state, service):
         return False
-    if is_optional(state, service, requested):  # no such slot waits
+    # one replica among several does not wait for its image's volume
+    if is_optional(state, service, requested):
         return False
     if volume.driver != "local" or "device" in volume.options:
         return is_plain(requested)
@@ -50,7 +51,7 @@ def _needed(state: ClusterState, service: Service | None, task: Task) -> list[Vo
 
 
 def record(state: ClusterState, reports: Iterable[tuple[Task, tuple[str, ...]]]) -> list[Change]:
-    """Record the volumes that nodes have missed for these tasks."""
+    """Record as missing the volumes that nodes could not find for these tasks."""
     gone = {
         volume.id: Put(replace(volume, missing=True), f"volume {volume.name} has disappeared")
         for task, names in reports

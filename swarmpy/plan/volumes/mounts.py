@@ -19,7 +19,7 @@ from swarmpy.plan.template import NodeContext, TemplateContext, expand_container
 from swarmpy.state.cluster_state import ClusterState
 
 ANONYMOUS_LABEL = "io.swarmpy.anonymous"
-"""Volume label: the name was made up for an anonymous mount; see anonymous.py."""
+"""Volume label: swarmpy generated the name for an anonymous volume; see anonymous.py."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,7 +191,7 @@ def is_quiesced(state: ClusterState, name: str, node_id: str) -> bool:
 
 
 def node_name(state: ClusterState, node_id: str) -> str:
-    """Return a node's hostname. That of a removed node is known only from the records of its data."""
+    """Return a node's hostname. The hostname of a removed node is known only from the records of its data."""
     if (node := state.nodes.get(node_id)) is not None:
         return node.hostname
     names = (item.node_name for item in state.bind_sources.rows.values() if item.node_id == node_id)
@@ -199,7 +199,10 @@ def node_name(state: ClusterState, node_id: str) -> str:
 
 
 def new_volume(state: ClusterState, name: str, node_id: str) -> Volume:
-    """Return a record of a plain local volume without users, or for a path one with its source's users."""
+    """Return a new record of a plain local volume, which has no users.
+
+    If `name` is a path, the record stands for that bind source and has its users.
+    """
     users = next((item.users for item in state.bind_sources_at(name) if item.node_id == node_id), ())
     if name.startswith("/") and not users:  # jobs, global services and tasks that were never healthy
         writers = {user_of(task) for task in state.tasks_on(node_id) if _writes_to(task, name)}
@@ -220,7 +223,10 @@ def _writes_to(task: Task, path: str) -> bool:
 
 
 def record_of(state: ClusterState, name: str, node_id: str) -> Volume | None:
-    """Return a volume's record, or what stands for a bind source's in snapshots and restores."""
+    """Return a volume's record.
+
+    For a bind source, return a record that stands for it in snapshots and restores.
+    """
     record = state.volume_on(name, node_id)
     return new_volume(state, name, node_id) if record is None and name.startswith("/") else record
 

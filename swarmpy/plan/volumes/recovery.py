@@ -20,14 +20,20 @@ MAX_SOURCES = 4
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """Data that a task could start on. `time` (ns) is when it was current, or the latest that can be."""
+    """Data that a task could start on.
+
+    `time` (ns) is when the data was current, or an upper bound for that unless `is_exact`.
+    """
 
     name: str
     command: str
     time: int
     is_exact: bool = True
     is_of_lost_node: bool = False
-    """Whether it was taken after the data had come there, and so after the old copies were left."""
+    """Whether the snapshot was taken on the lost node.
+
+    It is then newer than the old copies, which were left before the data came to that node.
+    """
 
 
 def stranded(state: ClusterState, node_id: str) -> list[Volume]:

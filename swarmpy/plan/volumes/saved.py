@@ -102,10 +102,10 @@ def mounts_of(state: ClusterState, services: Set[str]) -> dict[Key, list[uses.Us
 
 
 def unstored_scratch(state: ClusterState, mounted: Mapping[Key, list[uses.Use]]) -> set[str]:
-    """Return the scratch that snapshots leave out.
+    """Return the names of the scratch volumes and folders that snapshots leave out.
 
-    They do store an image's unwritten volume along with its stack's data. It may be written later, and the
-    stack could then not return to the snapshot.
+    Snapshots do store an image's unwritten volume if its stack has other data. The volume may be written
+    later, and the stack could then not return to a snapshot that lacks it.
     """
     stacks = {name: _members(state, service) for name, service in uses.unwritten(state, mounted).items()}
     with_data = {members for members in set(stacks.values()) if has_data_beyond(state, members)}
@@ -136,7 +136,9 @@ def _data_in(
 
 
 def recorded_data_of(state: ClusterState, services: Set[str]) -> dict[Key, set[str]]:
-    """Like `data_of`, for what the services' slots stay with, be it scratch."""
+    """Like `data_of`, but only for the recorded volumes and bind sources that the services' slots stay with,
+    including scratch.
+    """
     volumes = (one for one in state.volumes if is_local(one) and not one.moved_to)
     users = {(one.name, one.node_id): {user.service for user in one.users} for one in volumes}
     users |= {(one.path, one.node_id): {user.service for user in one.users} for one in pinned_sources(state)}

@@ -1,6 +1,7 @@
-"""Scratch: the written mounts for which no task waits. Every other one is data.
+"""Scratch: the writable mounts for which no task waits. Every other writable mount is data.
 
-A standard path makes a mount scratch, and so does its owner's choice. No name of an image or a volume does.
+A mount is scratch if it is at a standard path, or if its owner has chosen so. The name of an image or a
+volume never makes it scratch.
 """
 
 import posixpath
@@ -39,7 +40,10 @@ def applies_to(state: ClusterState, service: str, container: ContainerSpec, moun
 
 
 def may_hold_logs(container: ContainerSpec, mount: Mount) -> bool:
-    """Return whether the mount can be a folder with only logs. Those of a database are part of its data."""
+    """Return whether the mount can be a folder with only logs.
+
+    A database's logs never count, because they are part of its data.
+    """
     targets = (one.target for one in container.mounts)
     if not mount.may_store_data or storage.needs_own_copies(repository_of(container.image), targets):
         return False
@@ -106,8 +110,9 @@ def is_scratch_path(state: ClusterState, service: str, path: str) -> bool:
 def is_scratch_volume(state: ClusterState, task: Task, path: str) -> bool:
     """Return whether the task can start without its image's `VOLUME` at `path`: it is scratch, or unwritten.
 
-    The node's last report tells the latter. A task may write while its daemon is away, and a known database
-    may save long after it has taken the data. So there the report counts only if another mount is for data.
+    The node's last report says whether the volume is unwritten. That report may be stale: a task may write
+    while its daemon is away, and a known database may save long after it has accepted the data. In those two
+    cases the report counts only if the task has another mount for its data.
     """
     if is_scratch_path(state, task.service_name, path):
         return True
@@ -185,10 +190,10 @@ def losses(state: ClusterState, name: str, paths: Collection[str]) -> Iterator[s
 
 
 def replaced_paths(state: ClusterState, service: str, container: ContainerSpec) -> list[str]:
-    """Return the paths that are called scratch, and at which an update to `container` puts a new mount, or
-    all of them if it ends a plain cache, as by `--appendonly yes`.
+    """Return the scratch paths whose choice ends with an update to `container`.
 
-    The choice was made for what was there before, so it ends.
+    The choice was made for what was there before. It ends at each path where the update puts a new mount. It
+    ends at all paths if the service stops being a plain cache, as with `--appendonly yes`.
     """
     chosen = values(state, SCRATCH, service)
     if not chosen or (old := state.service_named(service)) is None:

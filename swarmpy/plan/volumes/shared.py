@@ -21,7 +21,10 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def follows(state: ClusterState, service: Service | None) -> bool:
-    """Return whether the service's tasks go to a shared volume's node. Only a setting exempts them."""
+    """Return whether the service's tasks go to a shared volume's node.
+
+    They do unless the service is global, or a setting exempts them.
+    """
     if service is None or service.view.mode.api_name.startswith("global"):
         return False
     return affinity_of(state, service) != NONE and service.view.labels.get(LABEL) != PREFERRED

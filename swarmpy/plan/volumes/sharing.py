@@ -40,8 +40,8 @@ def sharing_group(state: ClusterState, service: Service) -> list[Service]:
 def are_rivals(state: ClusterState, one: Task, other: Task) -> bool:
     """Return whether two services' tasks run the same program on the same mounts, and so must not overlap.
 
-    Docker's CLI renames a service in that way. A Compose file that has both means both, unless they are
-    databases.
+    Such a pair appears when Docker's CLI renames a service. If one Compose file has both services, both are
+    meant to run, unless they are databases.
     """
     first, second = (state.services.get(task.service_id) for task in (one, other))
     if first and second and all(is_from_compose(item.view.labels) for item in (first, second)):

@@ -37,9 +37,11 @@ MAX_NAMES = 200
 
 
 def start_marks(state: ClusterState, service: Service | None, task: Task) -> tuple[MarkParams, ...]:
-    """Return the marks that the task's node writes before it starts the task. They name the volumes' earlier
-    users too, by which a backup from before a rename knows them. A global task's data never goes elsewhere,
-    so its marks have no time and are not replayed. They only say that the cluster uses the volume.
+    """Return the marks that the task's node writes before it starts the task.
+
+    A mark also names the volume's earlier users, so that a backup from before a service was renamed
+    recognizes the volume. A global task's data never goes elsewhere, so its marks have no time and are not
+    replayed. They only say that the cluster uses the volume.
     """
     if not volume_mounts(task.template) or affinity_of(state, service) == NONE:
         return ()
@@ -92,7 +94,7 @@ def _can_be_confirmed(state: ClusterState, volume: Volume) -> bool:
 
 
 def next_survey(state: ClusterState) -> ReportSurvey | None:
-    """Return the survey that is due, without answers. Those for which tasks wait come first."""
+    """Return the survey that is due, without answers. The volumes for which tasks wait come first."""
     pending = [task for task in state.unassigned_tasks() if surveyed_names(state, task)]
     names = dict.fromkeys(name for task in pending for name in awaited_names(state, task))
     names |= dict.fromkeys(volume.name for volume in state.volumes if _can_be_confirmed(state, volume))
@@ -190,7 +192,7 @@ class _Copies:
     def _is_same_disk(self, old: Volume, node_id: str) -> bool:
         """Return whether the node is the lost node of `old`, which has joined again with its data.
 
-        A clone has the same mark, and perhaps the same hostname, but it cannot have had the address.
+        A cloned machine has the same mark, and perhaps the same hostname, but it cannot have had the address.
         """
         lost = self._state.nodes.get(old.node_id)
         node = self._state.nodes[node_id]
@@ -274,8 +276,11 @@ class _Copies:
                 self.records[node_id] = record
 
     def _confirm(self, *, complete: bool) -> None:
-        """Drop the records of volumes that are gone. If that held current data before a restore, it may have
-        moved to a node that was not asked.
+        """Drop the records of volumes that are gone, and confirm the restored records of the nodes that
+        answered.
+
+        A volume that is gone but held current data before a restore may have moved to a node that was not
+        asked. Its record stays unconfirmed until the survey is `complete`.
         """
         for node_id, item in list(self.records.items()):
             is_gone = node_id in self._answered and node_id not in self._found

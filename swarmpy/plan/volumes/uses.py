@@ -1,5 +1,7 @@
-"""What tasks have mounted on their nodes. The records lack the folders of jobs and global services, and all
-of a task that was never healthy, because those tie no task to a node. Snapshots need them too.
+"""Finds what tasks have mounted on their nodes, including data that the volume records lack.
+
+The records lack the folders of jobs and global services, and all mounts of a task that was never healthy,
+because those tie no task to a node. Snapshots need them too.
 """
 
 from collections import defaultdict
@@ -28,7 +30,10 @@ class Use(NamedTuple):
 
 
 def of_services(state: ClusterState, services: Iterable[Service]) -> dict[Key, list[Use]]:
-    """Return the mounts of each slot's last container. One without a lasting name is SERVICE:PATH."""
+    """Return the mounts of each slot's last container.
+
+    A mount without a lasting name is listed as SERVICE:PATH.
+    """
     found = defaultdict[Key, list[Use]](list)
     for service in services:
         for task in _last_started(state, service):
@@ -39,7 +44,8 @@ def of_services(state: ClusterState, services: Iterable[Service]) -> dict[Key, l
 
 def _mounts(state: ClusterState, service: Service, task: Task) -> Iterator[Storage]:
     for mount in classify(state, task, service):
-        if mount.kind == "bind" and "{{" in mount.source:  # no task waits for it, but it may have data
+        # No task waits for a bind source with a template, but it may hold data.
+        if mount.kind == "bind" and "{{" in mount.source:
             yield replace(mount, source="", is_scratch=is_chosen(state, SCRATCH, service.name, mount.target))
         else:
             yield mount
@@ -57,7 +63,7 @@ def _last_started(state: ClusterState, service: Service) -> Iterable[Task]:
 
 
 def scratch_names(uses: Mapping[Key, list[Use]]) -> set[str]:
-    """Return the sources that tasks write to, and in which none has data."""
+    """Return the sources that tasks write to, but that hold data for none of them."""
     mounts = [(name, use.mount) for (name, _), found in uses.items() for use in found]
     written = {name for name, mount in mounts if mount.is_written and mount.source}
     return written - {name for name, mount in mounts if mount.holds_data}

@@ -68,7 +68,7 @@ def listed(names: Iterable[str]) -> str:
 
 
 def located(state: ClusterState, names: Iterable[str], node_id: str) -> str:
-    """Name volumes and their node. A name that the Engine made up is shortened, and its path is added."""
+    """Name volumes and their node. An anonymous volume's name is shortened, and its path is added."""
     shown = []
     for name in sorted(names):
         volume = state.volume_on(name, node_id)
@@ -173,7 +173,7 @@ def for_restore(volume: Volume) -> Wait:
 def for_survey(state: ClusterState, name: str, *, all_nodes: bool) -> Wait:
     """Return the wait for the nodes to say which has a volume. `all_nodes` includes those that are down.
 
-    Only those need a remedy. Any other node soon answers or is marked down.
+    Only a wait for nodes that are down needs a remedy. Any other node soon answers or is marked down.
     """
     down = [node.hostname for node in state.nodes if node.status.state == NodeState.DOWN]
     if all_nodes and down:

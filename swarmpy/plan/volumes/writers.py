@@ -1,4 +1,6 @@
-"""Waits for a slot's previous task, where no record of a node-local volume keeps its successor back."""
+"""Makes a task wait for its slot's previous task, in the cases that the records of node-local volumes do not
+cover.
+"""
 
 from collections.abc import Iterator
 
@@ -34,7 +36,7 @@ def for_left_running(state: ClusterState, service: Service, old: Task) -> Wait |
     if levels.is_too_old(state, node.description):
         names = [item.source or item.target for item in own]
         if not mounts and data.is_database(old) and has_one_replica(service):
-            names = ["of its image"]  # the earliest versions report none
+            names = ["of its image"]  # the earliest versions of swarmpy report no image volumes
         where = waits.located(state, names, node.id)
         remedy = f"run 'swarmpy node upgrade {node.hostname}'"
         return Wait(f"{where}, whose swarmpy is too old", remedy) if names else None
@@ -45,15 +47,21 @@ def for_left_running(state: ClusterState, service: Service, old: Task) -> Wait |
 
 
 def _would_be_kept(service: Service, task: Task, item: data.Storage) -> bool:
-    """Return whether the data is the slot's own. No replica among several waits for an image's volume."""
+    """Return whether the data is the slot's own.
+
+    An image's volume counts only for a single replica, because one replica among several does not wait for
+    it.
+    """
     if item.kind == "image":
         return stays_at_one(service) and not task.is_canary
     return item.kind != "remote" or item.is_only_writer
 
 
 def remote_writers(state: ClusterState, service: Service | None, task: Task) -> Iterator[tuple[str, Task]]:
-    """Yield (source, task) for the slot's retired tasks that may still write to its remote data. Those of a
-    removed service of the same name count. On a machine that does not answer, only `is_cut_off` ones do.
+    """Yield (source, task) for the slot's retired tasks that may still write to its remote data.
+
+    The tasks of a removed service of the same name count too. On a machine that does not answer, a task
+    counts only if it `is_cut_off`.
     """
     for item in data.guarded(state, service, task):
         if item.kind != "remote":
@@ -73,12 +81,13 @@ def remote_writers(state: ClusterState, service: Service | None, task: Task) -> 
 def is_cut_off(state: ClusterState, task: Task) -> bool:
     """Return whether a known database may still write to network storage from its down node.
 
-    Nothing tells a partition from a dead machine, so only its owner can say otherwise.
+    A network partition looks the same as a dead machine, so only the owner can say that the machine is off.
     """
     node = state.nodes[task.node_id]
     if task.is_fenced or not (is_unresponsive(node) and data.is_database(task)):
         return False
-    if not levels.gate_is_open(state):  # until then, the choices cannot be made
+    # until the gate opens, users cannot make the choices that end the wait
+    if not levels.gate_is_open(state):
         return False
     name = task.service_name
     if choices.is_chosen(state, FAILOVER, name) or choices.is_chosen(state, NODE_OFF, name, _outage(node)):
@@ -98,7 +107,8 @@ def _writes_to(state: ClusterState, task: Task, source: str) -> bool:
 def for_remote_writer(state: ClusterState, service: Service | None, task: Task) -> Wait | None:
     """Return the wait for a task of `remote_writers`.
 
-    A task that is only to be prepared need not wait for one that is stopping, because promotion does that.
+    A task that is only to be prepared need not wait for a stopping task, because promotion waits for that
+    before it lets the new task start.
     """
     for source, old in remote_writers(state, service, task):
         where = f"volume {source}, to which {user_of(old).name} on node {node_name(state, old.node_id)}"
