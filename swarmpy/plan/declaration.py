@@ -50,7 +50,7 @@ class Permission(Enum):
 
 @dataclass(frozen=True, slots=True)
 class WithVoters[C: Command]:
-    """An admission function that is also told which voting Raft members are reachable, by node ID."""
+    """An admission function that also receives which voting Raft members are reachable, by node ID."""
 
     function: Callable[[int, ClusterState, C, Mapping[str, bool]], Admitted]
 
@@ -72,7 +72,7 @@ class Declaration[C: Command]:
     permission: Permission = Permission.ADMIN
     _: KW_ONLY
     gated: str = ""
-    """For a command that is new in this version, a plural noun for its refusal while the gate is closed."""
+    """For a command that is new in this version, a plural noun for the error while the gate is closed."""
     audit: str = "cluster state changed"
     """The phrase that is logged if none of its changes has a line of its own (plan/audit.py), or ROUTINE."""
 

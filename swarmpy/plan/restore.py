@@ -78,7 +78,9 @@ def restore(
 
 
 def _as_successor(node: Node, former: Node) -> Node:
-    """Return the joined node with all that decides whether the former one's tasks may stay."""
+    """Return the joined `node` with all properties of the `former` node that decide whether its tasks may
+    stay.
+    """
     spec = compact_json({**json.loads(former.spec), **json.loads(node.spec)})
     description = replace(
         former.description, hostname=node.hostname, feature_level=node.description.feature_level, stalled=""
@@ -148,7 +150,10 @@ def _abandoned_rollback(now: int, release: Release) -> Release:
 
 
 def _abandoned_takeovers(now: int, state: ClusterState) -> Iterator[Put]:
-    """End the take-overs, since nothing tells what has run since the backup. An admin can hand each back."""
+    """End the take-overs, because what has run since the backup is unknown.
+
+    An admin can hand each project back.
+    """
     reason = "the cluster was restored"
     for takeover in (item for item in state.takeovers if not item.has_ended):
         yield Put(replace(takeover, phase="failed", since=now, error="", reason=reason))
@@ -163,7 +168,10 @@ def _outdated_checkpoint(checkpoint: Checkpoint) -> Checkpoint:
 
 
 def _suspended(address: Address) -> Address:
-    """Return the address unclaimed. Its holder at the time of the backup may still serve the original."""
+    """Return the address suspended, with no node holding it.
+
+    The node that held it at the time of the backup may still serve the original cluster.
+    """
     floating = address.floating
     if floating is not None:
         members = {
