@@ -1,6 +1,7 @@
 """Names a call to Docker's API for status messages, which leave the cluster.
 
-A task chooses the request, and its path may hold a secret. So a name has only words from this module.
+A task chooses the request, and its path may hold a secret. So a call's name is built only from the words that
+this module lists.
 """
 
 import re

@@ -21,7 +21,9 @@ class ChoiceKind:
     effect: str
     """One phrase for listings, in which {} stands for the value."""
     parse: Callable[[str], str] | None = None
-    """Returns the stored form of a value, or raises ValueError with the reason. None if it takes no value."""
+    """Returns the stored form of a value, or raises ValueError with the reason. The field is None for a kind
+    that takes no value.
+    """
     for_deployers: bool = False
     is_inherited: bool = True
     """Whether previews and new clones get it from their source."""

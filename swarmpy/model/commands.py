@@ -160,7 +160,9 @@ class UpdateService(Command, frozen=True, kw_only=True, tag="update-service"):
     skip_canary: bool = False
     """Set for the steps of a stack's rollback, and for a new revision of a secret."""
     checkpoint: str = ""
-    """Set by `service restore` on a manager of the previous release, which is refused."""
+    """Set only by `service restore` on a manager of the previous release. A command that sets it
+    is refused.
+    """
     keeps_run: bool = False
     """Set by a deployment that changes only a job's labels or credentials, so that it does not run again."""
 
@@ -176,7 +178,9 @@ class ControlUpdate(Command, frozen=True, kw_only=True, tag="control-update"):
 
 
 class DecideCanary(Command, frozen=True, kw_only=True, tag="decide-canary"):
-    """The leader's figures and decision. It applies only to the step that it names, so never twice."""
+    """Record the leader's figures for a canary, and its decision. The command applies only to the step that
+    it names, so it is never applied twice.
+    """
 
     service: str
     spec_version: int
@@ -206,7 +210,9 @@ class RecordRouteHealth(Command, frozen=True, kw_only=True, tag="record-route-he
 
 
 class RecordLastProbe(Command, frozen=True, kw_only=True, tag="record-last-probe"):
-    """The HTTP status by route that a service's old tasks gave before its update of `started_at`."""
+    """Record the HTTP status, by route, with which a service's old tasks answered just before the update that
+    began at `started_at`.
+    """
 
     service: str
     started_at: int
@@ -251,7 +257,9 @@ class RecordComposeReading(Command, frozen=True, kw_only=True, tag="record-compo
 
 
 class ChooseOverride(Command, frozen=True, kw_only=True, tag="choose-override"):
-    """Store the choice of a `swarmpy run` that begins a stack. A deployment's is part of its release."""
+    """Store whether the override file is read, for a stack that `swarmpy run` creates. A deployment stores
+    that choice as part of its release instead.
+    """
 
     stack: str
     choice: OverrideChoice
@@ -333,7 +341,9 @@ class CreateFile(FileCommand, frozen=True, kw_only=True, tag="create-file"):
     spec: str
     data: bytes
     copy_of: str = ""
-    """In a clone's release, the ID of the revision whose data it gets. Its steps have no room for that."""
+    """In a clone's release, the ID of the revision whose data is copied. The release's steps have no room for
+    the data itself.
+    """
 
 
 class UpdateFile(FileCommand, frozen=True, kw_only=True, tag="update-file"):
@@ -499,10 +509,11 @@ class HoldVolume(Command, frozen=True, kw_only=True, tag="hold-volume"):
 
 
 class ReleaseVolume(Command, frozen=True, kw_only=True, tag="release-volume"):
-    """End the leases of `holder` on a node's volumes. Without `moved_to`, leases that it lost are skipped.
+    """End the leases of `holder` on a node's volumes. Without `moved_to`, leases that the holder has lost are
+    skipped.
 
     With `moved_to` (a node ID) this commits a move: the volumes' users prefer that node from now on, and the
-    holder's leases there end too. That is refused unless the holder still has every lease.
+    holder's leases on that node end too. A move is refused unless the holder still has every lease.
     """
 
     names: tuple[str, ...]
@@ -529,9 +540,10 @@ class ForgetVolume(Command, frozen=True, kw_only=True, tag="forget-volume"):
 
 
 class MoveVolume(Command, frozen=True, kw_only=True, tag="move-volume"):
-    """Have the leader move a node's volume, and those that its tasks also use. The caller generates `id`.
+    """Have the leader move a node's volume, and the other volumes that its tasks use. The caller generates
+    `id`.
 
-    The result's ID is that of the move, which is an earlier one if that has the same target.
+    The result has the move's ID. If a move to the same target already exists, the result has that move's ID.
     """
 
     id: str
@@ -563,7 +575,9 @@ class ReplicateVolume(Command, frozen=True, kw_only=True, tag="replicate-volume"
 
 
 class UseReplica(Command, frozen=True, kw_only=True, tag="use-replica"):
-    """Make a node's copy the primary, even a stale one if no current one is left. `secret` is random."""
+    """Make a node's copy the primary. A stale copy may be chosen if no current copy is left. `secret` is a
+    random value.
+    """
 
     name: str
     node_id: str
@@ -592,8 +606,10 @@ class ReportMove(Command, frozen=True, kw_only=True, tag="report-move"):
 
 
 class RestoreVolumes(Command, frozen=True, kw_only=True, tag="restore-volumes"):
-    """Have the leader restore volumes of the node `node_id`, by name. They go to the node `target`, or else
-    stay on their node if that is up, or else go to a node that suits their tasks.
+    """Have the leader restore volumes of the node `node_id`. `restores` is by volume name.
+
+    The volumes go to the node `target`. Without a target, they stay on their node if it is up, and otherwise
+    go to a node that suits their tasks.
     """
 
     node_id: str
@@ -602,7 +618,8 @@ class RestoreVolumes(Command, frozen=True, kw_only=True, tag="restore-volumes"):
 
 
 class EmptyVolumes(Command, frozen=True, kw_only=True, tag="empty-volumes"):
-    """Turn the leases of `holder` into restores without files, which have the ID `id` and never give up.
+    """Empty the volumes that `holder` holds, by turning its leases into restores that have no files. Those
+    restores have the ID `id`, and are retried without limit.
 
     `names` has the volumes by node ID.
     """
@@ -624,8 +641,10 @@ class AdvanceRestores(Command, frozen=True, kw_only=True, tag="advance-restores"
 
 
 class ReportRestore(Command, frozen=True, kw_only=True, tag="report-restore"):
-    """Record the progress or the failure of the restore of the volume with the ID `volume`. With `holder`,
-    which must hold the target, it is complete. Refused if it has been cancelled or has another target.
+    """Record the progress or the failure of the restore of the volume with the ID `volume`.
+
+    With `holder`, which must hold the target volume, the restore is complete. The command is refused if the
+    restore has been cancelled or has another target.
     """
 
     volume: str
@@ -824,7 +843,7 @@ class StartClone(Command, frozen=True, kw_only=True, tag="start-clone"):
 
 
 class CancelRelease(Command, frozen=True, kw_only=True, tag="cancel-release"):
-    """Keep the stack's latest release from applying the steps that it has left, as `stack rm` needs."""
+    """Stop the stack's latest release from applying its remaining steps. `stack rm` needs this."""
 
     stack: str
 
@@ -836,7 +855,7 @@ class BeginTakeover(Command, frozen=True, kw_only=True, tag="begin-takeover"):
 
 
 class AdvanceTakeover(Command, frozen=True, kw_only=True, tag="advance-takeover"):
-    """Report that the work of a take-over's `phase` is done, or the `error` that holds it up."""
+    """Report that the work of a take-over's `phase` is done, or report the `error` that holds it up."""
 
     stack: str
     release_id: str
@@ -844,15 +863,21 @@ class AdvanceTakeover(Command, frozen=True, kw_only=True, tag="advance-takeover"
     error: str = ""
     gives_up: bool = False
     snapshot: str = ""
-    """The ID of the snapshot that the phase has taken. In a return, the phase then goes on."""
+    """The ID of the snapshot that the phase has taken. While a stack is being handed back, the phase
+    continues after this report.
+    """
     lacks: tuple[str, ...] = ()
     down: tuple[str, ...] = ()
-    """The project's services that did not start again or, in `trial`, that cannot."""
+    """The project's services that did not start again. In the phase `trial`, the services that could not be
+    started again.
+    """
     chore: TakeoverChore | None = None
 
 
 class HandBack(Command, frozen=True, kw_only=True, tag="hand-back"):
-    """Remove a stack and start the containers that it took over, `with_data` on the data of that time."""
+    """Remove a stack, and start the containers that it took over. With `with_data`, they get the data from
+    the time of the take-over.
+    """
 
     stack: str
     with_data: bool = False
@@ -934,7 +959,9 @@ class RecordPoll(Command, frozen=True, kw_only=True, tag="record-poll"):
     error: str = ""
     registry_error: str = ""
     tag: str = ""
-    """For a stack that follows git tags, the one whose commit `heads` has under the followed name."""
+    """For a stack that follows git tags, the tag that was found. `heads` has its commit under the name that
+    the stack follows.
+    """
 
 
 class UpdateBuild(Command, frozen=True, kw_only=True, tag="update-build"):
@@ -1030,7 +1057,9 @@ class RecordDelivery(Command, frozen=True, kw_only=True, tag="record-delivery"):
 
 
 class RecordOutage(Command, frozen=True, kw_only=True, tag="record-outage"):
-    """Record that quorum was lost, and which receivers (IDs) were sent `message` at the time. Idempotent."""
+    """Record that quorum was lost. `told` has the IDs of the receivers that were sent `message` at the time.
+    Idempotent.
+    """
 
     since: int
     message: Notification
@@ -1083,7 +1112,9 @@ class ConfigureSnapshots(Command, frozen=True, kw_only=True, tag="configure-snap
 
 
 class StartSnapshot(Command, frozen=True, kw_only=True, tag="start-snapshot"):
-    """Have the leader carry out `snapshot`, whose ID the caller generates, unless a like one is queued."""
+    """Have the leader carry out `snapshot`, unless an equivalent one is already queued. The caller generates
+    its ID.
+    """
 
     snapshot: Snapshot
 

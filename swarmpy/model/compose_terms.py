@@ -91,7 +91,9 @@ def key_of(kind: str, path: str) -> str:
 
 
 def reworded(text: str) -> str:
-    """Return a message of admission with keys in place of flags and types. Quoted commands keep theirs."""
+    """Return an admission error with Compose keys in place of flags, and without the names of spec types. A
+    quoted command keeps its flags.
+    """
     parts = _COMMAND.split(re.sub(r"\b(?:Container|Endpoint)Spec: ", "", text))
     for flag, key in _FLAGS.items():
         parts[::2] = [re.sub(rf"(?<!\S){flag}(?![\w-])", key, part) for part in parts[::2]]

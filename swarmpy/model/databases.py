@@ -53,7 +53,9 @@ INITIAL_VARIABLES = frozenset(
     | {f"MARIADB_{name}" for name in ("USER", "PASSWORD", "ROOT_PASSWORD", "DATABASE")}
     | {f"MONGO_INITDB_{name}" for name in ("ROOT_USERNAME", "ROOT_PASSWORD", "DATABASE")}
 )
-"""Read only while the data directory is empty. With the suffix _FILE, each names a file with the value."""
+"""The variables that a database reads only while its data directory is empty. With the suffix _FILE, each
+names a file that has the value.
+"""
 INITIAL_SCRIPTS = "/docker-entrypoint-initdb.d"
 DATA_DIRECTORIES = ("/var/lib/postgresql", "/var/lib/mysql", "/data/db")
 _DEFAULT_DIRECTORIES = {
@@ -84,7 +86,7 @@ def of_image(repository: str) -> str:
 
 
 def of_known_image(repository: str) -> str:
-    """Like `of_image`, but with a phrase for the other stores."""
+    """Like `of_image`, but return "a data store" for an image in OTHER_STORES."""
     return "a data store" if repository.rpartition("/")[2] in OTHER_STORES else of_image(repository)
 
 
@@ -120,12 +122,15 @@ def major_change(old: str, new: str) -> MajorChange | None:
 
 
 def _major_version(product: str, name: str) -> list[str]:
-    """Return the numbers that name a series with its own format of files, or none for a tag like `latest`."""
+    """Return the parts of a tag's version that determine the format of the database's files. The list is
+    empty for a tag like `latest`.
+    """
     repository, _, tag = name.rpartition(":")
     if found := re.search(r"(?:^|-)pg([0-9]+)", tag):
         return [found[1]]
     found = re.match(r"([0-9]+)(?:\.([0-9]+))?", tag)
-    if found is None or repository.rpartition("/")[2] in ("pgvector", "timescaledb"):  # their own versions
+    # The tags of pgvector and timescaledb have the extension's own version, and not PostgreSQL's.
+    if found is None or repository.rpartition("/")[2] in ("pgvector", "timescaledb"):
         return []
     has_two = product in ("MariaDB", "MongoDB", "MySQL") or (product, found[1]) == ("PostgreSQL", "9")
     return [found[1], found[2]] if has_two and found[2] else [found[1]]

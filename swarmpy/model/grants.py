@@ -10,7 +10,9 @@ lazy from swarmpy.model.labels.routes import ANY_HOST, parse_route
 
 MAX_LENGTH = 300
 CHECKOUT = "/checkout"
-"""Where the commit of every followed stack is loaded, and so where its relative paths lead."""
+"""The path at which the commit of every followed stack is loaded. The stack's relative paths therefore expand
+to paths below it.
+"""
 _PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?")
 
 
@@ -151,7 +153,8 @@ KINDS: dict[str, GrantKind] = {
     "log-driver": _NAMED._replace(risk="make the Engines connect to any address or socket of their nodes"),
     "network-driver": _NAMED._replace(risk="reach the networks of the nodes directly"),
     "docker-socket": GrantKind(risk="list and inspect all stacks"),
-    # A path covers nothing below it: a task could put a link to anywhere there, and then bind the link.
+    # A granted path does not cover the paths below it. A task could create a symbolic link there that points
+    # anywhere, and then bind the link.
     "bind-ro": GrantKind("PATH", _path, risk="read all that is under that path, and use the sockets there"),
     "bind": GrantKind("PATH", _path, risk="write anything under that path as root"),
     "device": _NAMED._replace(risk=f"{_ROOT}, depending on the device"),
@@ -206,7 +209,7 @@ def parse(text: str) -> Grant:
 
 
 def is_in_checkout(path: str) -> bool:
-    """Return whether a path is what a relative one of a followed stack expands to."""
+    """Return whether a path is in CHECKOUT, as the relative paths of a followed stack are once expanded."""
     return f"{path}/".startswith(f"{CHECKOUT}/")
 
 

@@ -52,7 +52,9 @@ def is_engine_hostname(text: str) -> bool:
 
 
 def derive_hostname(service: str, slot_key: int | str) -> str:
-    """Return the hostname of a slot whose data has none. It has the form of the Engine's."""
+    """Return the hostname for a slot that has none stored with its data. It has the form of the Engine's
+    default hostname.
+    """
     return hashlib.sha256(f"{service}.{slot_key}".encode()).hexdigest()[:SHORT_ID_LENGTH]
 
 

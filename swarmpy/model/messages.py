@@ -32,7 +32,9 @@ class NodeNetwork(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class KeptHostname(msgspec.Struct, frozen=True, gc=False):
-    """The volumes and bind sources that store a task's hostname, and the name it gets if they have none."""
+    """The volumes and bind sources that store a task's hostname. The task gets `default` if they have none
+    stored.
+    """
 
     sources: tuple[str, ...]
     default: str
@@ -66,7 +68,9 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """ID of the task whose namespaces it shares."""
     job: bool = False
     may_complete: bool = False
-    """Whether to watch if it listens, and if its exit is its own; see `plan.orchestrator.completion`."""
+    """Whether the node watches if the task listens on a port, and if it exits by itself; see
+    `plan.orchestrator.completion`.
+    """
     node_networks: tuple[NodeNetwork, ...] = ()
     exclusive_volumes: tuple[str, ...] = ()
     """The single-writer volumes. The task does not start while a stopping container writes to one."""
@@ -86,17 +90,19 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     awaited: bool = False
     """Whether another service starts once this task runs, and will then connect to it."""
     expected_answers: tuple[tuple[str, str], ...] = ()
-    """By route, what its readiness probe demands (see `route_probes`)."""
+    """By route, the answer that the task's readiness probe requires (see `route_probes`)."""
     counts_listeners: bool = False
     """Whether it is behind a route and being replaced, so that the leader needs `TaskStatus.listeners`."""
     expected_listeners: int | None = 0
-    """That count of the task that it replaces, or None while it has not been reported."""
+    """The `TaskStatus.listeners` of the task that it replaces, or None until that has been reported."""
     must_listen: bool = False
     """Whether it fails if it never listens, because the task that it replaces still serves."""
     keeps_unhealthy: bool = False
     """Whether the node only reports a failing health check. Otherwise it stops the container."""
     may_migrate: bool = False
-    """Whether its start gets more time while it works; see `plan.agent.tasks.migration`."""
+    """Whether the task gets more time to start for as long as it is busy;
+    see `plan.agent.tasks.migration`.
+    """
     image_check: ImageCheckDuty = ""
     """Whether the node reports on a health check of the image, and whether it also ignores its failures."""
     hooks_must_pass: bool = False
@@ -106,7 +112,7 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     copied_from: str = ""
     """The ID of the task from whose container it gets a folder; see plan/volumes/kept_folders.py."""
     reuse: Reuse | None = None
-    """That of the stored status, for an agent that lost its local state."""
+    """The `reuse` of the stored status, for an agent that lost its local state."""
 
     @property
     def name(self) -> str:
@@ -178,11 +184,11 @@ class Applied(msgspec.Struct, frozen=True, kw_only=True, tag="applied"):
 
     seq: int
     busy: tuple[str, ...] = ()
-    """IDs of the tasks that get no new requests from the node's proxy, but have some in progress. The
-    task of a `RouteGap` is among them while the routes in front of it do.
+    """IDs of the tasks that get no new requests from the node's proxy, but have some in progress. The task of
+    a `RouteGap` is listed too, while the routes in front of it have requests in progress.
     """
     transferring: tuple[str, ...] = ()
-    """Those of them with an upload or a download of known length that makes progress."""
+    """The `busy` tasks that have an upload, or a download of known length, that is making progress."""
 
 
 class StatusBatch(msgspec.Struct, frozen=True, kw_only=True, tag="statuses"):
@@ -278,7 +284,7 @@ class RouteCertificates(msgspec.Struct, frozen=True, kw_only=True, tag="route-ce
     pems: dict[str, str] = {}
     """The chain and private key, by host."""
     thumbprint: str = ""
-    """The ACME account key's, for HTTP-01."""
+    """The thumbprint of the ACME account's key, for HTTP-01 challenges."""
     reset: bool = False
     """Whether all earlier certificates are withdrawn."""
     removed: tuple[str, ...] = ()
@@ -290,7 +296,7 @@ class RouteCertificates(msgspec.Struct, frozen=True, kw_only=True, tag="route-ce
 
 
 class RoutedService(msgspec.Struct, frozen=True, kw_only=True):
-    """A service with routes, of which a proxy's access log has only the name."""
+    """Identifies a service with routes. A proxy's access log has only the service's name."""
 
     id: str
     name: str
@@ -332,7 +338,9 @@ class NetworkUpdates(msgspec.Struct, frozen=True, kw_only=True, tag="networks"):
     awaited: tuple[str, ...] = ()
     """IDs of the nodes whose endpoints the leader knows only from a restored backup."""
     gaps: tuple[RouteGap, ...] = ()
-    """All present gaps. They are not part of a table, because they must not outlast a restart on disk."""
+    """All present gaps. They are not part of a table, because tables are stored on disk, and a gap must not
+    outlast a restart.
+    """
 
 
 class StatusAck(msgspec.Struct, frozen=True, kw_only=True, tag="acknowledged"):

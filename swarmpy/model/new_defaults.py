@@ -1,4 +1,4 @@
-"""The settings that an upgrade or a restore will change, and what they concern.
+"""The settings that an upgrade or a restore will change, and the services that each change affects.
 
 Specs are in the API's JSON, because the CLI reads them from a daemon of an earlier release.
 """

@@ -43,8 +43,9 @@ class ProjectMounts(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     folders: dict[str, tuple[str, ...]] = {}
     """By name of a mounted volume, the folders that it has when the task starts."""
     placeholders: dict[str, dict[str, bytes]] = {}
-    """For a volume in `folders`, the content by path of the files that it gets while it is new. Deployments
-    only keep these: committed files are a bundle at `committed_target`.
+    """For a volume in `folders`, the files that it gets while it is new, with their content by path.
+    Deployments only keep existing entries, and add none: committed files are a bundle at `committed_target`
+    instead.
     """
     databases: Annotated[dict[str, Database], msgspec.Meta(max_length=MAX_BUNDLES)] = {}
     """By the path of its link in the container."""

@@ -12,8 +12,9 @@ if TYPE_CHECKING:
 WAIT_LABEL = "io.swarmpy.listen-wait"
 
 OPTIONAL, ANSWER, PREFER_PASS, PASS = "", "answer", "prefer-pass", "pass"
-"""What a starting task must do for a route: nothing, answer with any status, or pass. With OPTIONAL it still
-gets time to answer, and with PREFER_PASS time to pass.
+"""What a starting task must do for a route. OPTIONAL requires nothing, but the task still gets time to
+answer. ANSWER and PREFER_PASS require an answer with any status, and PREFER_PASS also gives the task time to
+pass. PASS requires the probe to pass.
 """
 SUCCEED = "succeed"
 """The task must answer its health path with 2xx or 3xx."""

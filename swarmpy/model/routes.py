@@ -10,11 +10,13 @@ from swarmpy.model.labels.routes import ANY_HOST, AUTO, OFF, Route, Settings
 CANARY_SUFFIX = ".canary"
 """Ends the name of the backend for a route's canary tasks."""
 NO_REQUESTS, ALL_REQUESTS = -1, 101
-"""Shares that, unlike 0 and 100, also apply to previews and to sticky clients."""
+"""Values of a canary's share: no requests at all, or all of them. Unlike 0 and 100, they also apply to
+previews and to sticky clients.
+"""
 SELF_CHECK_PREFIX = "swarmpy-"
 """Begins the HTTP-01 tokens of the leader's self-check, which need no announcement."""
 AUTH_TIMEOUT = 30
-"""Seconds for which the service of a `forward-auth` may stay silent."""
+"""Seconds for which the service of a `forward-auth` may send nothing before the request fails."""
 TRANSFER_STALL = 30.0
 """Seconds without progress after which an upload or a download no longer keeps its task running."""
 STREAM_GRACE = 2.0
@@ -66,7 +68,9 @@ class Backend:
     cookie_key: str = field(default="", repr=False)
     """See `ServiceEntry.cookie_key`."""
     authenticator: str = ""
-    """The one of `ProxyConfig.authenticators` that its `forward-auth` asks, or "" if there is none."""
+    """The name of the backend in `ProxyConfig.authenticators` that its `forward-auth` asks, or "" if there is
+    none.
+    """
     is_authenticator: bool = False
     identity_headers: frozenset[str] = frozenset()
     """The headers that no client may send to the service; see `labels.forward_auth.identity_headers`."""
@@ -86,7 +90,7 @@ class Backend:
 
     @property
     def pools_with_standby(self) -> dict[str, tuple[Server, ...]]:
-        """The same with every server that the proxy may use."""
+        """Like `pools`, but including the standby servers."""
         return self.pools | {self.name: self.servers + self.standby}
 
     @property
@@ -164,11 +168,15 @@ class ProxyConfig:
     lost: frozenset[str] = frozenset()
     """The addresses of the tasks on nodes that this one no longer reaches."""
     cut_off: bool = False
-    """Whether it does the same as while `draining`, because it is cut off from something that tasks need."""
+    """Whether the node tells load balancers to send their requests elsewhere, because it is cut off from
+    something that its tasks need.
+    """
     refusing: bool = False
     """Whether it refuses connections, so that clients try another node."""
     acme_tokens: frozenset[str] | None = None
-    """The cluster's HTTP-01 tokens. None if the leader does not announce them, so that any may be one."""
+    """The cluster's HTTP-01 tokens. None if the leader does not announce them, so that any token may be the
+    cluster's.
+    """
     authenticators: tuple[Backend, ...] = ()
     """The backends of the services that `forward-auth` asks. No host leads to them."""
 

@@ -52,27 +52,32 @@ def is_path(name: str) -> bool:
 
 
 def stored_name(name: str) -> str:
-    """Return a volume's name in directories and tags. No Engine allows a name like that of a path."""
+    """Return a volume's name as directories and tags have it. A bind mount's path becomes `_` and a hash,
+    which cannot collide with a volume because no Engine allows such a name.
+    """
     return f"_{hashlib.sha256(name.encode()).hexdigest()[:32]}" if is_path(name) else name
 
 
 def volume_directory(cluster_id: str, node_id: str, name: str) -> str:
-    """Return the directory of a volume's repository. Check it, if the name is a node's word.
+    """Return the directory of a volume's repository. If `name` came from a node, the caller must check the
+    result with `is_volume_directory`.
 
-    The name does not come last, because rclone would take a directory `data` for a repository's packs.
+    The name does not come last, because rclone would mistake a directory called `data` for a repository's
+    packs.
     """
     return f"{cluster_directory(cluster_id)}/{stored_name(name)}/{node_id}"
 
 
 def is_volume_directory(directory: str) -> bool:
-    """Return whether this has the form of a volume's directory, and so leads nowhere else."""
+    """Return whether `directory` has the form of a volume's directory, and so cannot point anywhere else."""
     return _VOLUME_DIRECTORY.fullmatch(directory) is not None
 
 
 def within(storage: Repository, directory: str) -> Repository:
-    """Return the repository in a directory of the main one, or for "" that itself.
+    """Return the repository in a directory of the main repository, or for "" the main repository itself.
 
-    Built-in ones differ in their passwords, so that a node cannot pass off the keys of one as another's.
+    Each built-in repository has its own password, so that a node cannot pass off the keys of one as those of
+    another.
     """
     if not directory:
         return storage
@@ -173,7 +178,9 @@ class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def own_parts(self) -> list[Part]:
-        """The entries that a manifest's snapshot stored itself. It repeats the others."""
+        """The entries that a manifest's snapshot stored itself. Its other entries are repeated from earlier
+        snapshots.
+        """
         key = "".join(self.values("snapshot"))
         return [part for part in self.parts if key.startswith(part.snapshot_id)]
 
@@ -210,7 +217,9 @@ def shrinks_of(manifest: ResticSnapshot) -> dict[str, str]:
 
 
 class Shrink(msgspec.Struct, frozen=True):
-    """A volume's last snapshot before it shrank by half. The snapshot at `at` (wall-clock ns) found that."""
+    """A volume's last snapshot from before it shrank by half. `at` is the time (wall-clock ns) of the
+    snapshot that noticed the shrinking.
+    """
 
     volume: str
     restic_id: str
@@ -240,7 +249,9 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
     directory: str = ""
     """The directory of the repository that has `restic_id`, within the main one; "" for the main one."""
     fingerprint: str = ""
-    """As long as the volume has it, this restic snapshot has its files."""
+    """A fingerprint of the volume's files. While the volume has the same fingerprint, this restic snapshot
+    has its current files.
+    """
     cost: int = 0
     """The CPU time (ns) that its node spent on it, if that may delay its next snapshot.
 
@@ -289,7 +300,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     cluster_id: str
     taken_at: int
     started_at: int = 0
-    """`taken_at` is when it ended. Users know it by `time`."""
+    """When the snapshot began. `taken_at` is when it ended, and users see `time`."""
     swarmpy_version: str = ""
     cluster: SavedCluster | None = None
     volumes: tuple[SavedVolume, ...] = ()
@@ -297,12 +308,14 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     """What this snapshot should have stored and did not. It is complete if there are none."""
     scope: SnapshotScope | None = None
     shrinks: tuple[Shrink, ...] = ()
-    """Each manifest repeats them for a month, so that retention finds them in the newest one's tags."""
+    """Each manifest repeats these for a month, so that retention finds them in the tags of the newest
+    manifest.
+    """
     scheduled: bool = False
     whole_stacks: tuple[str, ...] = ()
     """If it is partial only because it skipped some volumes, the stacks for which it is complete."""
     releases: tuple[SavedRelease, ...] = ()
-    """One for each stack of which it stored data itself."""
+    """The release of each stack whose data this snapshot stored itself."""
 
     @property
     def restic_ids(self) -> tuple[str, ...]:
@@ -311,7 +324,9 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def own_volumes(self) -> tuple[SavedVolume, ...]:
-        """The entries that this snapshot stored itself. It repeats the others."""
+        """The entries that this snapshot stored itself. Its other entries are repeated from earlier
+        snapshots.
+        """
         return tuple(one for one in self.volumes if one.snapshot_id == self.id)
 
     @property

@@ -34,7 +34,9 @@ PHRASES = (
     *(UNHEALTHY, f"{MESSAGE_ROLLED_BACK} because ", MESSAGE_MAY_HAVE_MIGRATED, MISSING_SOURCE),
     *(OUT_OF_MEMORY, _GUARD_KILL, "task: non-zero exit", f"{_WAITING} volume "),
 )
-"""What masking must leave as it is, even if a password is one of these words."""
+"""The phrases that the masking of secrets must leave as they are, even if a password equals one of their
+words.
+"""
 _EXIT = re.compile(r"^task: non-zero exit \(-?\d+\): ")
 
 PendingReason = Literal[
@@ -47,7 +49,9 @@ PendingReason = Literal[
     "constraints",
     "other",
 ]
-"""The wait for a busy volume or service ends by itself, and that for a blocked volume needs a person."""
+"""Why a task has no node. The wait for a busy volume or service ends by itself, while the wait for a blocked
+volume needs a person to act.
+"""
 VOLUME_REASONS: tuple[PendingReason, ...] = ("volume-busy", "volume-blocked")
 UpdateReason = Literal["rolled-back", "may-have-migrated", "other"]
 

@@ -26,7 +26,7 @@ _HOST_TREES = (
     *("/usr/bin", "/usr/lib", "/usr/share/zoneinfo", "/var/log"),
 )
 _MIXED_TREES = ("/etc/ssl", "/usr/share", "/var/lib/docker")
-"""They have the system's files, but applications keep data in folders of their own there."""
+"""Trees that have the system's files, but in which applications also keep data in folders of their own."""
 _HOST_PATHS = frozenset(
     {"/", "/etc", "/home", "/run", "/usr", "/var", "/var/lib", "/var/run", *_TEMPORARY, *_MIXED_TREES}
     | {"/etc/ssl/certs", "/var/lib/docker/containers", "/var/lib/docker/volumes"}
@@ -36,8 +36,10 @@ _HOST_PATHS = frozenset(
 
 
 def is_network(file_system: str) -> bool:
-    """Return whether a type of file system keeps its files on other machines. An unknown one counts as its
-    node's own disk, so a task stays with its data there, and it is no place for that node's backups.
+    """Return whether a type of file system keeps its files on other machines.
+
+    An unknown type counts as the node's own disk. So a task stays with its data there, and the file system is
+    not used for that node's backups.
     """
     return file_system.removeprefix("fuse.") in _NETWORK_TYPES
 
@@ -74,7 +76,7 @@ def is_system_path(source: str) -> bool:
 
 
 def is_anonymous(name: str) -> bool:
-    """Return whether the Engine made this volume name up."""
+    """Return whether this is the name of an anonymous volume, which the Engine generated."""
     return re.fullmatch(r"[0-9a-f]{64}", name) is not None
 
 
@@ -84,8 +86,8 @@ def overlaps(path: str, others: Iterable[str]) -> bool:
 
 
 def reaches(sources: Iterable[str], path: str) -> bool:
-    """Return whether a container with these bind sources uses files at `path`. One that mounts a system
-    folder above it, as a monitor does, is taken not to.
+    """Return whether a container with these bind sources uses files at `path`. A mount of a system folder
+    above the path, as a monitoring tool has, does not count.
     """
     return overlaps(path, (source for source in sources if not is_system_path(source)))
 

@@ -8,9 +8,10 @@ MAX_CHARACTERS = 32 << 20
 
 
 def text_cache[T](function: Callable[[str], T]) -> Callable[[str], T]:
-    """Like `lru_cache`, and as fast on a hit, but emptied whenever it has taken in MAX_CHARACTERS.
+    """Like `lru_cache`, and as fast on a hit, but the cache is emptied whenever its texts exceed
+    MAX_CHARACTERS.
 
-    A service with many routes has a new, large spec for each host that it gets.
+    That bound is needed because a service with many routes has a new, large spec for each host that it gains.
     """
     taken = 0
 

@@ -8,15 +8,19 @@ from collections.abc import Mapping
 from typing import Literal
 
 LABEL = "io.swarmpy.compose"
-"""On every service of such a deployment. A file that sets it to "false" gets none of these labels."""
+"""Set on every service of such a deployment. A file that sets it to "false" gets none of these labels."""
 IN_PLACE_LABEL = "io.swarmpy.restart-in-place"
-"""On those that are no job and have no `deploy.restart_policy`."""
+"""Set on the services that are not jobs and have no `deploy.restart_policy`."""
 DOCKER_READING_LABEL = "io.swarmpy.docker-reading"
-"""On those that keep a value as `docker stack deploy` reads it from the file, where Compose differs."""
+"""Set on the services in which some value is still read as `docker stack deploy` reads it, although Compose
+would read it differently.
+"""
 
 Keeps = Literal["nothing", "deployed", "everything"]
-"""What has Docker's reading in a stack, besides its variables. "deployed" stands for what its services share,
-and for the services that run with that reading. It is "everything" until a cluster's upgrade is complete.
+"""Which parts of a stack, apart from its variables, are still read as `docker stack deploy` reads them.
+
+"deployed" stands for the parts that the services share, and for the services that already run with that
+reading. The value is "everything" until a cluster's upgrade is complete.
 """
 
 

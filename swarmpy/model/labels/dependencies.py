@@ -8,7 +8,7 @@ LABEL = "io.swarmpy.depends-on"
 ORDER_LABEL = "io.swarmpy.start-after"
 """Service label: the services, separated by commas, that should run before its new tasks start."""
 OPTIONAL_LABEL = "io.swarmpy.optional-dependencies"
-"""Service label: those of LABEL, separated by commas, that are not awaited once they have failed."""
+"""Service label: the services in LABEL, separated by commas, that are not awaited once they have failed."""
 STARTED, HEALTHY, COMPLETED = CONDITIONS = ("started", "healthy", "completed")
 MAX_DEPENDENCIES = 64
 _NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_-]{0,61}[a-zA-Z0-9])?")

@@ -17,7 +17,7 @@ class Option(NamedTuple):
     pattern: str
     advice: str
     reaches_node: Callable[[str], bool]
-    """Whether a valid value gives the container something of its node, and so needs a grant."""
+    """Whether a valid value gives the container access to some resource of its node, and so needs a grant."""
 
     @property
     def label(self) -> str:

@@ -20,7 +20,11 @@ _CREDENTIALS = frozenset({"authorization", "cookie"})
 
 
 class ForwardAuth(NamedTuple):
-    """The headers are part of the value, so that no setting can keep the URL and let clients set them."""
+    """A parsed `forward-auth` option.
+
+    The headers are part of the same value as the URL. So no setting can keep the URL but drop the headers,
+    which would let clients set them.
+    """
 
     scheme: str
     service: str
@@ -62,13 +66,17 @@ def parse(text: str) -> ForwardAuth:
 
 
 def spelling(header: str) -> str:
-    """Return the form in which a header's name equals all that CGI and WSGI servers take for the same."""
+    """Return the normal form of a header's name. Names that CGI and WSGI servers treat as the same header
+    have the same normal form.
+    """
     return header.lower().replace("_", "-")
 
 
 def identity_headers(options: Iterable[ForwardAuth]) -> frozenset[str]:
-    """Return the `spelling` of each header that an application behind these options believes. It verifies
-    credentials itself, and its other routes may need them.
+    """Return the `spelling` of each header that an application behind these options trusts.
+
+    Authorization and Cookie are left out, because the application verifies those itself, and its other routes
+    may need them.
     """
     return frozenset(spelling(name) for auth in options for name in auth.headers) - _CREDENTIALS
 

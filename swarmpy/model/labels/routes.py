@@ -48,7 +48,9 @@ _PASSWORD_HASH = r"\$[56]\$[./A-Za-z0-9]{1,16}\$[./A-Za-z0-9]{43,86}|\$2[aby]\$0
 NOT_HTTP = frozenset(
     {21, 22, 25, 53, 110, 143, 465, 587, 993, 995, 1883, 2222, 3306, 5432, 5672, 6379, 27017}
 )
-"""The usual ports of SSH, mail, databases and brokers. A route gets one only if it names it."""
+"""The usual ports of SSH, mail, databases and brokers. A route uses such a port only if the route
+names it.
+"""
 
 
 def _quoted(text: str) -> str:
@@ -232,7 +234,9 @@ def _rate_text(limit: tuple[int, int]) -> str:
 
 
 class Option(NamedTuple):
-    """Makes a field of `Route` an option. A tuple's option can be repeated, and a bool's is a switch."""
+    """Declares a field of `Route` as a route option. The option of a tuple field can be repeated, and that of
+    a bool field is a switch.
+    """
 
     parse: Callable[[str], Any]
     """Reads one value. Raises ValueError."""
@@ -249,7 +253,9 @@ class Route(NamedTuple):
     """Sends the requests for `host` whose path begins with the segments of `path` to a service."""
 
     host: Annotated[str, Option(_route_host)]
-    """In lower case. `*.example.com` matches exactly one more label, and ANY_HOST whatever has no route."""
+    """In lower case. `*.example.com` matches exactly one more label. ANY_HOST matches every host that has no
+    route of its own.
+    """
     path: Annotated[str, Option(_path)] = "/"
     port: Annotated[int, Option(parse_port)] = 0
     """The tasks' port, or 0 for the only one that their image exposes."""
@@ -286,7 +292,9 @@ class Route(NamedTuple):
     deny: Annotated[tuple[str, ...], Option(_network, lift=NONE, protects=True)] = ()
     """The client networks (CIDR) that are refused, even if `allow` includes them."""
     after: Annotated[str, Option(_service_name)] = ""
-    """A service that may have the same address. This route takes effect once that one gives it up."""
+    """The name of another service that may have a route with the same address. This route takes effect once
+    that service gives the address up.
+    """
     error_page: Annotated[str, Option(_page, editable=True)] = ""
     """The path in the service's containers of the HTML file for the proxy's own 502, 503 and 504."""
     maintenance_page: Annotated[str, Option(_page, editable=True)] = ""
@@ -296,19 +304,23 @@ class Route(NamedTuple):
     forward_auth: Annotated[ForwardAuth | None, Option(parse_forward_auth, lift=NONE, protects=True)] = None
     """The service that decides on each request."""
     match: Annotated[tuple[str, ...], Option(_match, lift=NONE, protects=True)] = ()
-    """How `path` matches, if not by whole segments in the same case. It decides which requests a protection
-    applies to, so it is kept like one. No other path inherits it.
+    """How `path` matches a request. If it is empty, the path matches by whole segments, in the same case.
+
+    The option decides which requests a protection applies to, so a route keeps it as it keeps a protection. A
+    route with another path does not inherit it.
     """
 
     def covers(self, path: str) -> bool:
-        """Return whether it matches what is below a path."""
+        """Return whether the route matches the requests below `path`."""
         own = self.path.rstrip("/") + ("" if PREFIX in self.match else "/")
         if ANY_CASE in self.match:
             return f"{path}/".lower().startswith(own.lower())
         return f"{path}/".startswith(own)
 
     def takes(self, path: str) -> bool:
-        """Return whether it matches a request's path."""
+        """Return whether the route matches a request for exactly `path`. With `match=below`, it does not
+        match its own path.
+        """
         is_left = BELOW in self.match and self.path != "/" and len(path) == len(self.path)
         return self.covers(path) and not is_left
 
@@ -397,7 +409,7 @@ def best_host(name: str, hosts: Container[str]) -> str:
 
 
 def serving(routes: Sequence[Route], wanted: Route) -> Route | None:
-    """Return the one of `routes` that gets the requests for the address of `wanted`."""
+    """Return the route among `routes` that gets the requests for the address of `wanted`."""
     host = best_host(wanted.host, {route.host for route in routes})
     matching = (one for one in routes if one.host == host and one.covers(wanted.path))
     return max(matching, key=lambda route: (len(route.path), route.path == wanted.path), default=None)
@@ -413,7 +425,9 @@ OPTIONS = tuple(_OPTIONS)
 REPEATABLE = tuple(key for key, value in _DEFAULTS.items() if value == ())
 SWITCHES = tuple(key for key, value in _DEFAULTS.items() if isinstance(value, bool))
 RESTRICTIONS = {key: option.lift for key, option in sorted(_OPTIONS.items()) if option.lift}
-"""The options that a route keeps when a flag gives it again, each with the value that lifts it."""
+"""The options that a route keeps when a flag gives the route again without them. Each maps to the value that
+lifts it.
+"""
 PROTECTIONS = tuple(key for key in RESTRICTIONS if _OPTIONS[key].protects)
 """The restrictions that refuse clients, and MATCH. A stack's route also keeps them when a file omits them."""
 EDITABLE = (*(key for key, option in _OPTIONS.items() if option.editable), *RESTRICTIONS)
@@ -490,7 +504,9 @@ def lifts_of(labels: Mapping[str, str]) -> dict[str, list[str]]:
 
 
 def inherit(route: Route, old: Route | None, lifts: Container[str] = ()) -> Route:
-    """Return `route` with each restriction of `old` that it neither sets nor `lifts`. `deny` adds up."""
+    """Return `route` with each restriction of `old` that it neither sets itself nor names in `lifts`. The
+    `deny` networks of both routes are combined.
+    """
     if old is None:
         return route
     if old.path != route.path:
@@ -502,7 +518,9 @@ def inherit(route: Route, old: Route | None, lifts: Container[str] = ()) -> Rout
 
 
 def edit(route: Route, text: str) -> Route | None:
-    """Return `route` with the options in a valid `text`, or None unless it has some and all are EDITABLE."""
+    """Return `route` changed by the options in a valid `text`. Return None if the text has no options, or has
+    one that is not EDITABLE.
+    """
     named = {key for key, _ in split_options(text)} - {"host", "path"}
     if not named or not named.issubset(EDITABLE):
         return None
@@ -558,7 +576,7 @@ def options_of(route: Route) -> list[tuple[str, str]]:
 
 
 def format_routes(routes: Iterable[Route], lifts: Mapping[str, Iterable[str]] | None = None) -> str:
-    """Return the label's value for `routes`. It also names the restrictions that `lifts` has by address."""
+    """Return the label's value for `routes`. `lifts` has, by address, the restrictions to write as lifted."""
     if not lifts:
         return "; ".join(map(_format_route, routes))
     return "; ".join(_format_route(route, *lifts.get(route.address, ())) for route in routes)

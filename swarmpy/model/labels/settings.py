@@ -36,7 +36,9 @@ class Setting:
         return self.label.removeprefix("io.swarmpy.")
 
     def chosen(self, labels: Mapping[str, str]) -> Value | None:
-        """Return the value that the labels choose, if any. Releases before the setting stored any text."""
+        """Return the value that the labels choose, if any. An invalid value counts as none, because releases
+        from before the setting stored any text.
+        """
         with suppress(KeyError, ValueError):
             return self.parse(labels[self.label])
         return None
@@ -113,8 +115,8 @@ def with_defaults(labels: Mapping[str, str], stored: Mapping[str, Value]) -> dic
     """Return each field's value once the settings that nobody chose have their default.
 
     A stored value that is not empty counts as a choice too, because a client may have dropped its label.
-    Every cluster that was created with a volume affinity had a threshold and log rotation, so there an empty
-    one was chosen as well.
+    Every cluster that was created with a volume affinity also began with a disk threshold and log rotation.
+    So in such a cluster, an empty value of those two was chosen as well.
     """
     values: dict[str, Value] = {}
     for setting in SETTINGS:

@@ -57,7 +57,9 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     no stable task is, so DNS leaves it out.
     """
     version: str = ""
-    """Names its template while its routed service has several. Ingress network only."""
+    """Identifies the task's template while its routed service has tasks of several templates. Ingress network
+    only.
+    """
     standby: bool = False
     """Whether it has been replaced, but still serves the assets of its version's pages."""
     node_down: bool = False
@@ -65,7 +67,9 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     internal: bool = False
     """Whether it is an isolated task, for which all of its networks count as internal."""
     has_private_hostname: bool = False
-    """Whether only its own stack resolves `hostname`, which came with its data and may be another's too."""
+    """Whether only the task's own stack resolves `hostname`. Such a name came with the task's data, so
+    another task may have it too.
+    """
 
 
 class CanaryShare(msgspec.Struct, frozen=True, gc=False):
@@ -91,21 +95,25 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     that an agent has on disk, and in those of an older leader whose own upgrade is not complete.
     """
     no_ejection: tuple[str, ...] = ()
-    """In those tables, the addresses of the routes with `eject=false`."""
+    """In the tables that have `full_routes`, the addresses of the routes with `eject=false`."""
     stack: str = ""
     """The name of its stack, if it has one."""
     limited_routes: str = ""
-    """In those tables, replaces `full_routes` if a route has `max-requests` or `deny`."""
+    """In the tables that have `full_routes`, replaces that field if a route has `max-requests` or `deny`."""
     pages: tuple[tuple[str, bytes], ...] = ()
     """The path and content of each page that the routes name."""
     hides_dotfiles: bool = False
-    """Set with all routes, because a node of the previous release serves their dotfiles without it."""
+    """Always set if the service has routes. Without it, a node of the previous release serves
+    their dotfiles.
+    """
     private_files: tuple[str, ...] = ()
     """The names for which its routes answer 404; see `model.labels.private_files`."""
     cookie_key: str = ""
     """For a clone's service, the secret from which the cookies that replace its password are derived."""
     authenticators: tuple[tuple[str, str], ...] = ()
-    """The host in each `forward-auth` of its routes, and the full name of that service, if it may ask it."""
+    """For each `forward-auth` of its routes, the URL's host and the full name of the service that it names. A
+    service that these routes may not ask is left out.
+    """
 
 
 def compose_name(stack: str, service: str, slot: str) -> str:
@@ -129,7 +137,7 @@ class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     logs_senders: bool = False
     """Has no effect. It is part of the digest of the tables that have `ServiceEntry.full_routes`."""
     announces_tokens: bool = False
-    """Whether the leader announces its HTTP-01 tokens, which that of the previous release does not."""
+    """Whether the leader announces its HTTP-01 tokens. A leader of the previous release does not."""
 
 
 class PublishedPort(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -200,7 +208,9 @@ class NetworkTable(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     isolated: bool = False
     """Whether only `nodes` may open connections, and DNS has none of its names. Ingress network only."""
     avoided: tuple[str, ...] = ()
-    """The tasks that get traffic only from nodes that reach none of their siblings; see `PathVerdict`."""
+    """The tasks that get traffic only from nodes that cannot reach any other task of their service; see
+    `PathVerdict`.
+    """
     unavailable: tuple[str, ...] = ()
     """The IDs of the nodes that a broken path keeps from serving visitors. Ingress network only."""
 
@@ -293,7 +303,8 @@ def derive_mac(*parts: str) -> str:
 def attachment_mac(owner: str, network_id: str, options: Mapping[str, str]) -> str:
     """Return the MAC address of a task or container on a network, given its driver options.
 
-    That of a fixed address moves with it, so the neighbor caches of its clients stay valid.
+    With a fixed IP address, the MAC address is derived from that, and so moves with it to the next task. The
+    neighbor caches of its clients then stay valid.
     """
     addresses = fixed.addresses(options)
     return derive_mac(addresses[0] if addresses else owner, network_id)

@@ -31,20 +31,22 @@ class Checkpoint(Object, frozen=True, kw_only=True, tag="checkpoint"):
     served_at: int = 0
     """When a version was first seen to serve after the copy was taken, or 0. An early crash resets it."""
     reason: str = ""
-    """Why it was skipped, why it is not put back unasked, or what holds up its restore."""
+    """Why the checkpoint was skipped, why its copy is not restored automatically, or what holds up its
+    restore.
+    """
     failure: str = ""
     failed_version: int = 0
     """Why the update to this `spec_version` failed, while its failure action waits for the restore."""
     requested: bool = False
     """Whether a user asked for its restore. Only the previous release sets it."""
     suffix: str = ""
-    """The number under which a restore sets the replaced data aside. Until an upgrade is complete, it is the
-    suffix of the volumes that get that data.
+    """The number under which a restore sets the replaced data aside. Until a cluster's upgrade is complete,
+    it is instead the name suffix of the volumes that receive the replaced data.
     """
     has_snapshot: bool = False
     """Whether a snapshot has been queued that stores the copies."""
     stored: tuple[VolumeRestore, ...] = ()
-    """What that has stored. A later snapshot may overwrite these copies."""
+    """The copies that this snapshot has stored. A later snapshot may overwrite them on the node."""
 
     @property
     def snapshot_id(self) -> str:

@@ -7,7 +7,7 @@ class Choices(Object, frozen=True, kw_only=True, tag="choice"):
     """The choices for one service or stack, which need not exist. `id` is SCOPE/NAME."""
 
     values: dict[str, tuple[str, ...]] = {}
-    """By kind (model/choices.py), sorted. A kind that takes no value has "" for one."""
+    """The sorted values by kind (model/choices.py). A kind that takes no value has the single value ""."""
 
     @property
     def scope(self) -> str:

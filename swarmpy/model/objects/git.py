@@ -29,14 +29,18 @@ class BuildLimits(StrictStruct, frozen=True, kw_only=True):
 
 
 class EnvSettings(StrictStruct, frozen=True, kw_only=True):
-    """How the stored variables of a stack, or of its previews, meet the env files of a commit."""
+    """How the stored variables of a stack, or of its previews, are combined with the env files of
+    a commit.
+    """
 
     files: dict[str, dict[str, str]] = {}
-    """By path in the repository, the variables that lie over an env file or stand in for it."""
+    """By path in the repository, the variables that override an env file, or replace it if it is missing."""
     reads_dotenv: bool | None = None
-    """Whether the committed `.env` is interpolated. None means only while no variables are stored."""
+    """Whether the committed `.env` is used for interpolation. None means that it is used only while no
+    variables are stored.
+    """
     confirmed: tuple[str, ...] = ()
-    """The variables that lie over `env_file: .env` even if that changes a service that runs."""
+    """The variables that override `env_file: .env` even if that changes a running service."""
     removed: tuple[str, ...] = ()
     """The variables that an admin has removed by name, so that a deployment may do without them."""
     secret_files: dict[str, bytes] = {}
@@ -74,8 +78,8 @@ class FollowSettings(StrictStruct, frozen=True, kw_only=True):
         return f"FollowSettings(branch={self.branch!r})"
 
     def entries(self, *, previews: bool) -> list[tuple[str, str, str]]:
-        """Return the path, name and value of all that is stored. The variables themselves have the path "",
-        and a secret's file has the name "".
+        """Return the path, name and value of everything that is stored. A variable that belongs to no env
+        file has the path "", and a secret's file has the name "".
         """
         env = (self.preview_env if previews else self.env) or EnvSettings()
         files = {"": self.preview_variables if previews else self.variables, **env.files}
@@ -84,7 +88,9 @@ class FollowSettings(StrictStruct, frozen=True, kw_only=True):
 
 
 class StoredValue(StrictStruct, frozen=True, kw_only=True):
-    """A stored variable at some time, or without a `name` a stored file. An env file's own value is empty."""
+    """A stored variable as it was at some time or, without a `name`, a stored file. The entry for an env file
+    itself has an empty value.
+    """
 
     path: str = ""
     name: str = ""
@@ -107,7 +113,9 @@ class StoredValue(StrictStruct, frozen=True, kw_only=True):
 
 
 class Undeployed(StrictStruct, frozen=True, kw_only=True):
-    """A change of a stored variable that the stack does not run with."""
+    """A change of a stored variable that is not deployed yet. `running` is the value that the stack still
+    runs with.
+    """
 
     running: StoredValue
     author: str = ""
@@ -135,7 +143,7 @@ class Follow(Object, frozen=True, kw_only=True, tag="follow"):
     requested_at: int = 0
     """When a webhook or a person last asked for a poll."""
     polled_at: int = 0
-    """When the last poll began that found a change. The others are not recorded."""
+    """When the last poll that found a change began. Polls that find no change are not recorded."""
     error: str = ""
     """Why the last poll failed."""
     registry_error: str = ""
@@ -153,7 +161,7 @@ class Follow(Object, frozen=True, kw_only=True, tag="follow"):
     has_closed_ports: bool = False
     """Whether a commit's port was ever left out. Each port then needs a grant, even without a route."""
     tag: str = ""
-    """If it follows tags, the highest that a poll has found, even if that has been deleted since."""
+    """If the stack follows tags, the highest tag that a poll has found, even if it has been deleted since."""
     tag_commit: str = ""
     take_over: bool = False
     """Whether the next build takes over a Compose project. No later one does."""
@@ -177,7 +185,9 @@ class Build(Object, frozen=True, kw_only=True, tag="build"):
     for_images: bool = False
     """Whether the commit had been deployed before, and only a tag has moved."""
     head: str = ""
-    """Set if it repeats the commit that runs with changed variables: the branch's newest commit by then."""
+    """Set if the build only redeploys the running commit with changed variables. It is the branch's newest
+    commit at that time.
+    """
     digests: dict[str, str] = {}
     """By NAME:TAG, the digests of the images that come from a registry."""
     release_id: str = ""

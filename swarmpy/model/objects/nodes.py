@@ -69,10 +69,12 @@ class StandbyImage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ForeignWriter(msgspec.Struct, frozen=True, order=True, gc=False):
-    """A running container that is no task, and a volume or host path that it mounts writable."""
+    """A running container that is not a task, and a volume or host path that it mounts writable."""
 
     source: str
-    """It is "" for a Compose project's container without any, so that the project is known to run."""
+    """The volume or path. It is "" for a Compose project's container that has no such mount, which is
+    reported only to show that the project is running.
+    """
     container: str
     project: str = ""
     """Its Compose project, if it has one."""
@@ -96,9 +98,9 @@ class Liveness(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     may_serve: bool = False
     """Whether the resumable tasks of the node, which is down, may still get traffic."""
     losses: int = 0
-    """How often the node went down unannounced, each time soon after the one before."""
+    """How often the node has gone down unannounced, each time soon after the previous time."""
     lost_at: int = 0
-    """When it last did."""
+    """When the node last went down unannounced."""
 
 
 _NO_FINDINGS = Liveness()
@@ -145,7 +147,7 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     broken_paths: tuple[BrokenPath, ...] = ()
     """The overlay paths that fail the node's probes, including those to dead nodes."""
     path_verdict: PathVerdict | None = None
-    """Set by the leader while any of those leads to a node that is alive."""
+    """Set by the leader while any of `broken_paths` leads to a node that is alive."""
     incidents: tuple[Incident, ...] = ()
     """The latest of each kind since the agent started."""
     boot_id: str = ""
@@ -153,7 +155,7 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     started_at: int = 0
     """When the agent started, by the node's clock."""
     oom_kills: int = 0
-    """How many processes the kernel had killed for lack of memory by then."""
+    """How many processes the kernel had killed for lack of memory when the agent started."""
     liveness: Liveness | None = None
     """Like `unconfirmed`, only the leader sets it."""
     problem_since: int = 0

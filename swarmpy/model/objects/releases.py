@@ -10,7 +10,9 @@ from swarmpy.model.objects.takeovers import Takeover
 from swarmpy.model.objects.volumes import ImageVolume, VolumeRestore
 
 STANDALONE = "service:"
-"""With the name of a service that is in no stack, this is the `Release.stack` of its restores."""
+"""The prefix of `Release.stack` for the restores of a service that is in no stack. The service's name follows
+it.
+"""
 
 
 class ReleaseSpec(Object, frozen=True, kw_only=True, tag="release-spec"):
@@ -50,7 +52,9 @@ class Override(StrictStruct, frozen=True, kw_only=True):
 
 
 class PassedProbe(StrictStruct, frozen=True, kw_only=True):
-    """The answer to a route's probe before a release. `route` is its address, and `health` that option."""
+    """The answer to a route's probe before a release. `route` is the route's address, and `health` is its
+    `health` option.
+    """
 
     route: str
     health: str = ""
@@ -90,17 +94,19 @@ class ReleaseData(StrictStruct, frozen=True, kw_only=True):
     volumes: tuple[VolumeRestore, ...]
     phase: Literal["reading", "stopping", "replacing", "undoing", "done", "failed"] = "reading"
     kept: tuple[VolumeRestore, ...] = ()
-    """From `replacing` on, the restores that put the replaced data back. Their `id` is its snapshot's."""
+    """From the phase `replacing` on, the restores that would put the replaced data back. Their `id` is that
+    of the snapshot of that data.
+    """
     skips_snapshot: bool = False
     creates: bool = False
     """Whether the volumes are new, as a clone's are. No snapshot keeps them, and an undo removes them."""
     image_volumes: dict[str, ImageVolume] = {}
-    """By name, those of the volumes that only an image declares, and that the stack has yet to keep."""
+    """By name, the restored volumes that only an image declares, and that the stack does not keep yet."""
     error: str = ""
     snapshot: str = ""
     """The ID of the snapshot that it returns to, if that is known."""
     values: tuple[StoredValue, ...] = ()
-    """That snapshot's stored variables, where the history of releases has others."""
+    """The stored variables in that snapshot, where they differ from those in the history of releases."""
 
 
 class Release(Object, frozen=True, kw_only=True, tag="release"):
@@ -147,7 +153,7 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     """The services that were failing when it began, each with its number of healthy slots."""
     overrides: tuple[Override, ...] = ()
     settings: StackSettings | None = None
-    """The settings that `specs` include. A new release brings those that it stores."""
+    """The stack's settings that `specs` include. In a new release, they are the settings to be stored."""
     finished: tuple[str, ...] | None = None
     """The services, other than jobs, that had run to completion when the next release began, if known."""
     held: dict[str, str] = {}
@@ -167,13 +173,13 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     earlier_values: tuple[StoredValue, ...] = ()
     """The stored variables that it changed, as they were; see features/stacks/plan/releases/variables.py."""
     snapshot: str | None = None
-    """The ID of the snapshot that undoes it: that from before it, or of the data that it has replaced. It is
-    "" if there is none, and None if that is not on record.
+    """The ID of the snapshot that undoes the release: one taken before it, or one of the data that it has
+    replaced. It is "" if there is none, and None if that was not recorded.
     """
     lacks_data: bool = False
-    """Whether that snapshot could not return all of the stack's data."""
+    """Whether `snapshot` could not restore all of the stack's data."""
     was_undone: bool = False
-    """Whether a checkpoint has put back all data that it could have changed."""
+    """Whether a checkpoint has restored all data that the release could have changed."""
     takeover: Takeover | None = None
     """The take-over with which it begins. Its steps wait for as long as this is set."""
 
@@ -204,7 +210,9 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
 
     @property
     def awaits_baselines(self) -> bool:
-        """Whether its updates wait until the leader has seen how the stack's routes do without them."""
+        """Whether the release's updates wait until the leader has measured how the stack's routes answer
+        before them.
+        """
         return self.route_check is not None and self.awaits_verdict and not self.route_check.baselines
 
     @property
@@ -221,4 +229,6 @@ class ComposeReading(Object, frozen=True, kw_only=True, tag="compose-reading"):
     """
 
     is_complete: bool = False
-    """Whether all else is too, so that nothing keeps the reading of `docker stack deploy`."""
+    """Whether everything else is read as Compose does too, so that nothing keeps the reading of `docker stack
+    deploy`.
+    """

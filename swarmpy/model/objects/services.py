@@ -47,7 +47,9 @@ class AutoscaleStatus(StrictStruct, frozen=True, kw_only=True):
     decisions: tuple[AutoscaleDecision, ...] = ()
     """The latest decisions, oldest first."""
     base_version: int = 0
-    """The service's version since which only the autoscaler has changed its spec; 0 for the current one."""
+    """The service's version after which only the autoscaler has changed its spec, or 0 for the current
+    version. A client's update that is based on it is still in sequence.
+    """
 
     @property
     def scaled_at(self) -> int:
@@ -82,7 +84,9 @@ class JobRuns(StrictStruct, frozen=True, kw_only=True):
     clock_offset: int = 0
     """The leader's wall clock minus cluster time, in ns; see plan/cron/clock.py."""
     default_timezone: str = ""
-    """The zone of a schedule that names none, from the job's TZ. It is "" if a label makes that UTC."""
+    """The time zone for a schedule that names none, taken from the job's TZ variable. It is "" if a label
+    makes UTC the default.
+    """
 
 
 class RebalanceMove(StrictStruct, frozen=True, kw_only=True):
@@ -174,7 +178,9 @@ class Canary(StrictStruct, frozen=True, kw_only=True):
     decisions: tuple[CanaryDecision, ...] = ()
     """The latest decisions, oldest first."""
     base_version: int = 0
-    """The service's version since which only this canary's progress has changed; 0 for the current one."""
+    """The service's version after which only this canary's progress has changed, or 0 for the current
+    version. A client's update that is based on it is still in sequence.
+    """
 
     @property
     def active(self) -> bool:
@@ -193,7 +199,9 @@ class TrafficCheck(StrictStruct, frozen=True, kw_only=True):
     started_at: int
     """When the update started."""
     state: Literal["judging", "passed", "worsened"] = "judging"
-    """The update does not complete while it is `judging`. One that has `worsened` could no longer fail."""
+    """The update does not complete while the state is `judging`. `worsened` means that its requests got worse
+    when the update could no longer be failed.
+    """
     since: int = 0
     """When this was recorded (cluster time, ns)."""
     requests: int = 0
@@ -205,7 +213,9 @@ class TrafficCheck(StrictStruct, frozen=True, kw_only=True):
     release: int = 0
     """The number of the stack's release that made the update."""
     base_version: int = 0
-    """The service's version since which only this has changed, if it is the service's last change."""
+    """The service's version after which only this check has changed. It applies only if the check is the
+    service's last change.
+    """
 
 
 class AllocatedPort(Port, frozen=True, forbid_unknown_fields=True):
@@ -213,8 +223,9 @@ class AllocatedPort(Port, frozen=True, forbid_unknown_fields=True):
 
 
 SharingReason = Literal["label", "replicas", "writer", "mount"]
-"""The affinity `shared`; several replicas, now or earlier; another service that writes to a routed one's
-volume; or any other mount of it by another service.
+"""Why a volume counts as shared. `label`: the service has the affinity `shared`. `replicas`: it has or had
+several replicas. `writer`: another service writes to a routed service's volume. `mount`: another service
+mounts the volume in any other way.
 """
 
 
@@ -269,13 +280,17 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     """Sorted by name; see plan/volume_lifecycle/inference.py."""
     traffic_check: TrafficCheck | None = None
     halted_by: str = ""
-    """The ID of the release for which its tasks stay stopped; see plan/volume_lifecycle/halts.py."""
+    """The ID of the release that keeps the service's tasks stopped while it replaces the stack's data; see
+    plan/volume_lifecycle/halts.py.
+    """
     hides_dotfiles: bool = False
     """Set until the gate opens, because a leader of the previous release serves dotfiles without it."""
     initial_passwords: InitialPasswords | None = None
     """Set when a database's password variable changes, until a user confirms that."""
     has_listened: bool = False
-    """Whether a task that might have completed has listened instead; see plan/orchestrator/completion.py."""
+    """Whether a task that was allowed to complete has listened on a port, which makes the service a server;
+    see plan/orchestrator/completion.py.
+    """
     has_passed_image_check: bool = False
     """Whether a task has ever passed a health check that only its image declares."""
 
@@ -286,7 +301,9 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
 
     @property
     def shared_names(self) -> frozenset[str]:
-        """The shared volumes that two of its own tasks may use at once. A single replica needs the label."""
+        """The shared volumes that two of the service's own tasks may use at once. With a single replica, only
+        those that are shared by the affinity label count.
+        """
         spec = self.view
         has_several = spec.is_job or spec.replicas > 1 or AUTOSCALE_LABEL in spec.labels
         reasons = ("label", "replicas") if has_several else ("label",)

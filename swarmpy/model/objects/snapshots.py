@@ -85,7 +85,9 @@ class SnapshotSettings(StrictStruct, frozen=True, kw_only=True):
 
 
 LeftOut = Literal["", "size", "remote", "device", "system", "scratch", "unwritten", "unnamed"]
-"""Why snapshots do not read a volume, unless the user has excluded it. With an error, they lack its data."""
+"""Why snapshots do not read a volume, apart from an exclusion by the user. If the volume's entry also has an
+error, the snapshots lack its data.
+"""
 
 
 class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):
@@ -102,7 +104,9 @@ class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):
     """How long its writers were frozen, in ns."""
     error: str = ""
     retired: bool = False
-    """Whether it is no longer part of snapshots, because it was removed or excluded, or its node was."""
+    """Whether the volume is no longer part of snapshots, because it was removed or excluded, or because its
+    node was removed.
+    """
     directory: str = ""
     """Where the snapshot is. This and `cost` are as in `SavedVolume`."""
     cost: int = 0
@@ -160,7 +164,9 @@ class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
     progress: str = ""
     errors: tuple[str, ...] = ()
     skipped: tuple[str, ...] = ()
-    """Describes the volumes that it has left to the next scheduled one. That is no failure."""
+    """Describes the volumes that this snapshot has left to the next scheduled snapshot. That is not a
+    failure.
+    """
     restic_id: str = ""
     """The ID of its manifest, once that is stored."""
     stored: int = 0
@@ -177,9 +183,13 @@ class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
     displaced: tuple[str, ...] = ()
     """The volumes whose last snapshot its retention removed, because a disk was short of room."""
     lost: tuple[str, ...] = ()
-    """Describes the ways back that its retention removed for that reason. Each begins with its volume."""
+    """Describes the restore points that its retention removed because a disk was short of room. Each
+    description begins with the volume's name.
+    """
     made_room: bool = False
-    """Whether its retention has made room for a volume that it could not store, so that it is repeated."""
+    """Whether its retention has made room for a volume that the snapshot could not store. The snapshot is
+    then repeated.
+    """
     scope: SnapshotScope | None = None
     """None if it is of the whole cluster."""
     copied_at: int = 0
@@ -187,7 +197,7 @@ class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
     copy: int = 0
     """The number under which the nodes hold those copies until they are stored (cluster time, ns)."""
     required: tuple[tuple[str, str], ...] = ()
-    """The volumes without whose copy the release fails."""
+    """The volumes that must be copied. The release fails if one of them is not."""
 
     @property
     def ended(self) -> bool:
@@ -211,5 +221,7 @@ class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
 
     @property
     def is_of_replaced_data(self) -> bool:
-        """Whether it stands apart from the others: it repeats no entries, and none repeats its own."""
+        """Whether it is a snapshot of data that a command replaced. Such a snapshot repeats no entries of
+        other snapshots, and they repeat none of its entries.
+        """
         return self.scope is not None and self.scope.reason == "replaced"

@@ -13,7 +13,7 @@ class RouteSetting(StrictStruct, frozen=True, kw_only=True):
     service: str = ""
     """The service that a flag gave the route. It is "" if flags only gave options to a file's route."""
     replaces: bool = False
-    """Whether the route takes the place of all that the service has in its file, as with `--route`."""
+    """Whether the route replaces all routes that the service has in its file, as with `--route`."""
     options: RouteOptions = {}
     """`deny` adds to the file's networks, unless it begins with "none"."""
 
@@ -29,7 +29,7 @@ class Declared(StrictStruct, frozen=True, kw_only=True):
 
 
 class OverrideChoice(StrictStruct, frozen=True, kw_only=True):
-    """Whether a deployment that names no file reads the override file, as the last `-c` has said."""
+    """Whether a deployment that names no file reads the override file. The last `-c` decided that."""
 
     base: str
     override: str
@@ -41,7 +41,9 @@ class StackSettings(Object, frozen=True, kw_only=True, tag="stack-setting"):
 
     routes: dict[str, RouteSetting] = {}
     protections: dict[str, RouteOptions] = {}
-    """The last `allow`, `basic-auth` and `deny` that files gave each address. They outlast those files."""
+    """By address, the last protections that files gave it, such as `allow` and `basic-auth`. They stay in
+    force when a later file omits them.
+    """
     replicas: dict[str, int] = {}
     """The counts that were set by hand. 0 is a stop."""
     suspended: tuple[str, ...] = ()

@@ -51,7 +51,7 @@ class OldProject(StrictStruct, frozen=True, kw_only=True):
 
 
 class AdoptedVolume(StrictStruct, frozen=True, kw_only=True):
-    """A volume that the stack takes as it is. One that the Engine has named has a `service`."""
+    """A volume that the stack takes over as it is. For an anonymous volume, `service` is set."""
 
     name: str
     service: str = ""
@@ -72,7 +72,9 @@ class Takeover(Object, frozen=True, kw_only=True, tag="takeover"):
     data: tuple[str, ...] = ()
     """The volumes and folders to which both the project and the stack write."""
     images: dict[str, str] = {}
-    """By its name in the node's Engine, the ID of a service that is to run each of the stack's images."""
+    """For each of the stack's images, by its name in the node's Engine, the ID of a service that is to run
+    it.
+    """
     phase: TakeoverPhase = "preparing"
     since: int = 0
     """When the phase began."""
@@ -80,13 +82,15 @@ class Takeover(Object, frozen=True, kw_only=True, tag="takeover"):
     """What holds the phase up."""
     stopped_at: int = 0
     served_at: int = 0
-    """When the site went down, and when the stack or else the old containers served it again."""
+    """`stopped_at` is when the site went down. `served_at` is when it was served again, by the stack or by
+    the old containers.
+    """
     snapshot: str = ""
     """The ID of the snapshot of the stopped project."""
     lacks: tuple[str, ...] = ()
     """Those of `data` that the snapshot does not have."""
     reason: str = ""
-    """Why the data does not return to that snapshot unasked."""
+    """Why the data is not restored from `snapshot` automatically."""
     services: tuple[str, ...] = ()
     """In a return, the IDs of the services that were removed."""
     restores_data: bool = False
@@ -102,7 +106,7 @@ class Takeover(Object, frozen=True, kw_only=True, tag="takeover"):
 
     @property
     def can_be_handed_back(self) -> bool:
-        """Whether the old containers are stopped, and nothing is on its way to start them."""
+        """Whether the old containers are stopped, and nothing is about to start them."""
         return self.phase in ("trial", "done", "failed", "removed")
 
     @property

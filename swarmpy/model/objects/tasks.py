@@ -26,7 +26,9 @@ ADOPTED_LABEL = "io.swarmpy.adopted"
 ADOPTED, KEPT, RELEASED = "current", "kept", "released"
 """The label's values: the task matches its service, is to be replaced but still serves, or may stop."""
 WITHDRAWN_LABEL = "io.swarmpy.withdrawn"
-"""Task label: the requests of the routes in front of the retired task no longer keep it in load balancing."""
+"""Task label: the task is retired, and the requests of the routes in front of it no longer keep it in load
+balancing.
+"""
 RESUMABLE_LABEL = "io.swarmpy.resumable"
 """Task label: the task was shut down only because its node is down. The value is that node's boot ID."""
 
@@ -76,14 +78,20 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     has_listened: bool = msgspec.field(default=False, name="stays_up")
     """For a task that may complete, whether its node has seen it listen."""
     is_own_exit: bool = msgspec.field(default=False, name="was_brief")
-    """For such a task, whether its node saw it exit with 0 by itself instead."""
+    """For a task that may complete, whether its node saw it exit with 0 by itself, without
+    having listened.
+    """
     answers: tuple[tuple[str, int], ...] = ()
     """By route, the lowest HTTP status with which it has answered a readiness probe."""
     reusable_volumes: tuple[tuple[str, str], ...] = ()
-    """(path, volume name) of those that the Engine made for the running container, unless disposable."""
+    """The (path, volume name) of each anonymous volume that the Engine created for the running container, for
+    its image or for a mount without a source, and that a later task could take over. Disposable mounts are
+    left out.
+    """
     empty_volumes: tuple[str, ...] = ()
     """Paths of the image's volumes, kept or not, that held nothing written by a task when the node last
-    looked. Any other may hold data. A task that has ended has the result of a look after its exit.
+    inspected them. Any other volume may hold data. For a task that has ended, they were inspected after its
+    exit.
     """
     kept_files: tuple[str, ...] = ()
     """Files in its volumes that stayed although its image changed them; see adapters/volumes/shipped.py."""
@@ -94,13 +102,15 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     covered_volumes: tuple[str, ...] = ()
     """Paths at which the container's image declares a volume, and the task mounts one."""
     missing_volumes: tuple[str, ...] = ()
-    """The volumes for lack of which no container was created."""
+    """The missing volumes that kept the task's container from being created."""
     listeners: int | None = None
     """How many listeners it had when it was to be replaced. Counted only for a task behind a route."""
     unhealthy: bool = False
     """Whether its container fails its health check and was left running. `err` then has the output."""
     image_check: ImageCheck = ""
-    """How it fares with a health check that only its image declares, if its node was asked to report that."""
+    """The result of a health check that only the task's image declares, if its node was asked to
+    report that.
+    """
 
 
 HealthAction = Literal["", "stop", "replace"]
@@ -113,7 +123,9 @@ class TaskHealth(StrictStruct, frozen=True, kw_only=True, gc=False):
     """When `status.unhealthy` last changed (cluster time, ns)."""
     action: HealthAction = ""
     restarts: int = 0
-    """How often in a row the slot's task was restarted or replaced as unhealthy, to no lasting effect."""
+    """How often in a row the slot's task was restarted or replaced as unhealthy, without a
+    lasting recovery.
+    """
     start_allowance: int = 0
     """How long (ns) the task may take to become healthy, if the Engine gives up earlier."""
 
@@ -124,9 +136,9 @@ class InPlace(StrictStruct, frozen=True, kw_only=True, gc=False):
     predecessors: tuple[str, ...]
     """The IDs of the tasks that may have the container, newest first."""
     exits: int = 0
-    """How often in a row it has ended without recovering."""
+    """How often in a row the container has exited without recovering."""
     is_trial: bool = False
-    """Whether this task leaves it alone, and tries a new one."""
+    """Whether this task leaves the old container alone, and tries a new container instead."""
 
 
 class OneOff(StrictStruct, frozen=True, kw_only=True, gc=False):
@@ -202,14 +214,20 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     joins: str = ""
     """ID of the task whose namespaces it shares. The scheduler sets it along with the node."""
     has_sharers: bool = False
-    """Whether others joined its service's namespaces when it was created, so that its node must suit them."""
+    """Whether other services joined its service's namespaces when the task was created. Its node must then
+    suit those services too.
+    """
     volumes_surveyed: bool = False
     """Whether the nodes have been asked which of them has its volumes."""
     binds_recorded: bool = False
     binds_surveyed: bool = False
-    """Like the two above, for the sources of its bind mounts and `BindSource` objects."""
+    """Like `volumes_recorded` and `volumes_surveyed`, for the sources of its bind mounts and `BindSource`
+    objects.
+    """
     may_complete: bool = False
-    """Whether its own exit with 0 ends it for good, as decided then; see `plan.orchestrator.completion`."""
+    """Whether the task's own exit with 0 completes it, so that it is not restarted. That is decided when the
+    exit is reported; see `plan.orchestrator.completion`.
+    """
     one_off: OneOff | None = None
     """Set for a one-off command. `service_id` is then its own ID, so it gets no replacement or traffic."""
     withheld_repair: str = ""

@@ -22,7 +22,7 @@ class VolumeUser(StrictStruct, frozen=True, order=True, gc=False):
 
 
 class ImageVolume(StrictStruct, frozen=True, gc=False):
-    """A path at which the image of a service, by name, declares a volume."""
+    """A path at which a service's image declares a volume. `service` is the service's name."""
 
     service: str
     path: str
@@ -70,7 +70,9 @@ RestorePhase = Literal["queued", "copying", "committing", "failed"]
 
 
 class VolumeRestore(StrictStruct, frozen=True, kw_only=True):
-    """A restore from a snapshot that the leader carries out. It is part of the copy whose place it takes."""
+    """A restore from a snapshot, which the leader carries out. It is stored in the record of the copy that it
+    will replace.
+    """
 
     id: str
     snapshot: str
@@ -148,16 +150,20 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     provisional: bool = False
     """Whether the object exists only for its hold or its restore, and is deleted with them."""
     resumed: bool = False
-    """Whether it was an old copy when a slot left its current data elsewhere and started on it."""
+    """Whether this was an old copy when a slot started on it and left its current data on another node."""
     move: VolumeMove | None = None
     found: bool = False
     """Whether a survey found it on the node, and no task has used it since."""
     single_writers: tuple[VolumeUser, ...] = ()
-    """The users that wrote to it as their service's only replica, sorted. Scaling up does not end that."""
+    """The users that wrote to it as their service's only replica, sorted. They stay listed when the service
+    is scaled up.
+    """
     unwritten: bool = False
     """Whether it was created for a read-only mount, and no task has mounted it read-write since."""
     restored_from: int = 0
-    """After a restore, the cluster time (ns) up to which this is right; 0 once its node confirms it."""
+    """After a restore of the cluster, the cluster time (ns) up to which this record is known to be right. It
+    is 0 once the volume's node has confirmed it.
+    """
     restore: VolumeRestore | None = None
     restored_by: str = ""
     """The ID of the last `VolumeRestore` that filled it."""
@@ -166,7 +172,9 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     earlier_nodes: tuple[str, ...] = ()
     """The IDs of the last nodes that had its data before a move or a restore."""
     rejoined_from: tuple[str, ...] = ()
-    """The last IDs that its node had before it joined again. The mark has one until a task starts there."""
+    """The last IDs that its node had before it joined the cluster again. The volume's mark still has one of
+    them until a task starts there.
+    """
     dismissed: bool = False
     """Whether a user has chosen another copy since a slot last left this one."""
     missing: bool = False

@@ -14,7 +14,9 @@ from swarmpy.model.proxy_labels.sites import MAX_SITES, Site, prefix_match, wide
 
 KEY = re.compile(r"caddy(?:_[0-9]+)?(?:\.|$)")
 MAX_DEPTH = 8
-"""Deeper parts of a key are not told apart. A directive that has any is a gap anyway."""
+"""The most parts of a key that are split off. A directive that is nested more deeply becomes a
+`Gap` anyway.
+"""
 _PART = re.compile(r"(?:[0-9]+_)?(.+?)(?:_[0-9]+)?", re.DOTALL)
 _WORD = re.compile(r"\{\{.{0,100}?\}\}|[^\s\"`]+")
 _UPSTREAMS = re.compile(
@@ -43,9 +45,11 @@ class _Rule(NamedTuple):
     is_exact: bool = False
     strips: bool = False
     matcher: str = ""
-    """One that is no path."""
+    """The directive's matcher, if it is not a plain path."""
     group: str = ""
-    """Identifies its `handle` block. These exclude each other, and precede a `reverse_proxy` outside one."""
+    """Identifies the rule's `handle` block. A request enters only one such block, and does so before it meets
+    a `reverse_proxy` outside the blocks.
+    """
 
     def covers(self, path: str) -> bool:
         return Route(ANY_HOST, self.path, match=self.match).covers(path)
@@ -132,12 +136,16 @@ def _with_matcher(directive: _Directive) -> _Rule:
 
 
 def _sites(address: str, rules: list[_Rule]) -> Iterator[Site]:
-    """Yield a site for each `reverse_proxy` and redirect, and for each path below one with other rules."""
+    """Yield a site for each `reverse_proxy` and redirect, and for each path below one of them that has rules
+    of its own.
+    """
     ends = [rule for rule in rules if rule.directive.name == "reverse_proxy" or _redirect_of(rule)]
     guards = [rule for rule in rules if rule not in ends and not rule.directive.name.startswith("@")]
     owners = {rule.directive.owner for rule in ends}
     for owner in dict.fromkeys(rule.directive.owner for rule in guards):
-        if owner not in owners:  # it may be served by what is not read, such as a nested block
+        # This service has no `reverse_proxy` here, but may be served by something that is not read, such as a
+        # nested block.
+        if owner not in owners:
             site = Site(owner)
             for guard in guards:
                 site = _guarded(site, guard)
@@ -159,7 +167,7 @@ def _sites(address: str, rules: list[_Rule]) -> Iterator[Site]:
 
 
 def _precedes(guard: _Rule, end: _Rule) -> bool:
-    """Return whether a request that both match may meet the guard before it meets this end."""
+    """Return whether a request that matches both rules may meet `guard` before `end` answers it."""
     return bool(guard.matcher) or not (guard.group and end.group) or guard.group == end.group
 
 

@@ -18,9 +18,10 @@ class Container(NamedTuple):
 
 
 def read(containers: Mapping[str, Container], own: Mapping[str, str]) -> Iterator[Site]:
-    """Yield the sites of a stack's services. `own` has the variables of its own nginx-proxy.
+    """Yield the sites of a stack's services. `own` has the variables of the stack's own nginx-proxy.
 
-    What one container says about access holds for its whole host, or for all containers with its path.
+    One container's `ssl_verify_client` applies to its whole host, and its NETWORK_ACCESS to all containers
+    with the same host and path.
     """
     found = [(site, one) for name, one in containers.items() for site in _sites(name, one.variables)]
     verified = {site.route.host for site, one in found if one.labels.get(_VERIFY_LABEL, "off") != "off"}

@@ -1,4 +1,4 @@
-"""Which protection a route owes to its service's labels for other proxies."""
+"""Which protections a route must have, because its service's labels ask another proxy for them."""
 
 import shlex
 from collections.abc import Collection, Iterator, Sequence
@@ -10,13 +10,17 @@ from swarmpy.model.labels.routes import MATCH, Route
 from swarmpy.model.proxy_labels.sites import Gap, Site
 
 KEYS = ("allow", "basic-auth", "forward-auth")
-"""The options that can stand in for a gap. `deny` leaves a route open to nearly everyone."""
+"""The options that count as a replacement for a `Gap`. `deny` is not among them, because it leaves a route
+open to nearly everyone.
+"""
 CARRIED = (*KEYS, MATCH)
 """The options that a route gets from labels."""
 
 
 class Demand(NamedTuple):
-    """What the labels ask for at a route's address, or at another whose requests fall to it."""
+    """The protections that the labels ask for at one address. It is a route's own address, or another address
+    whose requests that route would get.
+    """
 
     route: Route
     """The route at that address, without protections."""
@@ -40,9 +44,11 @@ def without(route: Route, keys: Collection[str] = CARRIED) -> Route:
 def demands(
     route: Route, siblings: Sequence[Route], sites: Sequence[Site], skipped: Collection[str]
 ) -> Iterator[Demand]:
-    """Yield the demands on a route. `siblings` are all routes that may take requests from it, with itself.
+    """Yield the protections that the labels ask of a route. `siblings` are all routes that may take requests
+    from it, including the route itself.
 
-    Where the labels serve nothing at its path, it leads past all of their sites, so the guarded one counts.
+    If the labels serve nothing at the route's path, the route would bypass all of their sites. The
+    protections of a guarded site then apply to it.
     """
     if route.redirect:
         return
@@ -71,7 +77,9 @@ def demands(
 
 
 def _standing_for(host: str, sites: Sequence[Site]) -> list[Site]:
-    """Return the sites for any host, and for the one that most likely stands for `host`. The last counts."""
+    """Return the sites that apply to `host`: those that name no host, and those of the host in the labels
+    that most likely corresponds to it. If several have the same path, the last one counts.
+    """
     served = [site for site in sites if not site.route.redirect]
     general = [site for site in served if not site.has_host]
     named = [site for site in served if site.has_host]
@@ -99,6 +107,6 @@ def has_own(route: Route, demand: Demand) -> bool:
 
 
 def skip_command(service: str, names: Collection[str]) -> str:
-    """Return the command by which a service's routes go without these."""
+    """Return the command that lets a service's routes go without the protections with these names."""
     choices = (f"{SKIP_PROTECTION.name}={name}" for name in dict.fromkeys(names))
     return shlex.join(["swarmpy", "set", service, *choices])

@@ -19,7 +19,9 @@ _COMPANIONS = ("acme-companion", "letsencrypt-nginx-proxy-companion")
 
 @text_cache
 def may_have_sites(text: str) -> bool:
-    """Return False for the JSON of a spec that has none. It is much cheaper than `read`."""
+    """Return whether the JSON of a spec may have sites. False is certain, and this is much cheaper than
+    `read`.
+    """
     return _HINT.search(text) is not None
 
 
@@ -52,7 +54,7 @@ def read(specs: Iterable[ServiceSpec], *, swarm_labels: bool = True) -> dict[str
 
 
 def _names(spec: ServiceSpec) -> Iterator[str]:
-    """Yield a service's host names, and the names that Traefik makes up for it under Compose and Swarm."""
+    """Yield a service's host names, and the names that Traefik generates for it under Compose and Swarm."""
     stack = spec.labels.get(NAMESPACE_LABEL, "")
     key = spec.name.removeprefix(f"{stack}_")
     for network in spec.task_template.networks:
@@ -70,9 +72,10 @@ def _at_target(site: Site, names: Mapping[str, str]) -> Site:
 
 
 def sites_of(found: Mapping[str, Sequence[Site]], service: str, own: Iterable[Route]) -> Sequence[Site]:
-    """Return the sites whose protection the `own` routes of a service owe.
+    """Return the sites whose protections apply to `own`, the routes of a service.
 
-    A service without any may be the unknown target of another's, if it has a route for their host.
+    A service without sites may be the unknown target of another service's site. That site applies if the
+    service has a route for its host.
     """
     if service in found:
         return found[service]

@@ -12,7 +12,7 @@ from swarmpy.model.labels.routes import ANY_HOST, BELOW, OFF, PREFIX, Route
 
 MAX_NAME_LENGTH = 100
 MAX_SITES = 500
-"""For one service. Any more are one gap."""
+"""The most sites that are read for one service. Any further sites become a single `Gap`."""
 UNSUPPORTED = "routes have no such option"
 _UPSTREAM = re.compile(r"(?:(https?|h2c)://)?([\w-]{1,63})(?::([0-9]+))?/?")
 
@@ -40,7 +40,7 @@ class Site(NamedTuple):
 
     @property
     def has_host(self) -> bool:
-        """Whether it can become a route."""
+        """Whether the labels name a host, so that the site can become a route."""
         return self.route.host != ANY_HOST
 
     @property
@@ -49,15 +49,17 @@ class Site(NamedTuple):
         return self.route.is_protected or bool(self.gaps)
 
     def having(self, **fields: Any) -> Site:
-        """Return it with other values for fields of its route."""
+        """Return the site with these values for fields of its route."""
         return self._replace(route=self.route._replace(**fields))
 
     def lacking(self, name: str, reason: str = UNSUPPORTED) -> Site:
-        """Return it with another gap."""
+        """Return the site with one more gap."""
         return self._replace(gaps=tuple(dict.fromkeys((*self.gaps, gap(name, reason)))))
 
     def with_option(self, name: str, key: str, values: Iterable[str], reason: str = UNSUPPORTED) -> Site:
-        """Return it with an option in the syntax of routes, or with the gap `name` if that is invalid."""
+        """Return the site with the route option `key` set to `values`. If they are not valid for a route,
+        return the site with the gap `name` instead.
+        """
         pairs = [(key, value) for value in values]
         field = key.replace("-", "_")
         is_lift = (key, routes.RESTRICTIONS.get(key)) in pairs
@@ -67,28 +69,34 @@ class Site(NamedTuple):
             with suppress(ValueError):
                 return self.having(**{field: getattr(routes.from_options([("host", "a"), *pairs]), field)})
         if any(stand_ins.occurs_in(value) for _, value in pairs):
-            reason = f"its value is {stand_ins.for_variable('', '')}"  # which is not reported
+            # The reason quotes a stand-in value, so that it is recognized as coming from a missing variable
+            # and is not reported.
+            reason = f"its value is {stand_ins.for_variable('', '')}"
         return self.lacking(name, reason)
 
     def with_users(self, name: str, entries: Iterable[str]) -> Site:
-        """Return it with these USER:HASH entries."""
+        """Return the site with `basic-auth` for these USER:HASH entries."""
         reason = "routes take only hashes from 'openssl passwd -6', or bcrypt up to cost 8"
         return self.with_option(name, "basic-auth", entries, reason)
 
     def with_networks(self, name: str, texts: Iterable[str]) -> Site:
-        """Return it for clients from these networks only. An address in a network stands for all of it."""
+        """Return the site restricted to clients from these networks. An address with a prefix length stands
+        for its whole network.
+        """
         networks = list(texts)
         with suppress(ValueError):
             networks = [str(ip_network(text, strict=False)) for text in networks]
         return self.with_option(name, "allow", networks, "its networks are not valid")
 
     def at_prefix(self, name: str, text: str) -> Site:
-        """Return it for the paths that begin with these characters."""
+        """Return the site restricted to the paths that begin with `text`."""
         site = self.with_option(name, "path", [text], "a route cannot have that path")
         return site.having(match=prefix_match(text)) if site.route.path != "/" else site
 
     def towards(self, name: str, upstream: str) -> Site:
-        """Return it for a target in the form [SCHEME://]HOST[:PORT]. `name` stands for any other form."""
+        """Return the site with the target `upstream`, in the form [SCHEME://]HOST[:PORT]. If it has any other
+        form, the target is `name`.
+        """
         match = _UPSTREAM.fullmatch(upstream)
         if match is None:
             return self._replace(target=name)
@@ -97,7 +105,9 @@ class Site(NamedTuple):
         return site.with_option(name, "port", [port], "its port is not valid")
 
     def on_host(self, text: str) -> Site:
-        """Return it for this host. One that no route can have, such as an IP address, names none."""
+        """Return the site on this host. If no route can have that host, as with an IP address, the site is
+        unchanged.
+        """
         with suppress(ValueError):
             return self.having(host=routes.parse_host(text))
         return self
@@ -109,7 +119,7 @@ def prefix_match(text: str) -> tuple[str, ...]:
 
 
 def widest(matches: Sequence[tuple[str, ...]]) -> tuple[str, ...]:
-    """Return the `Route.match` that takes the requests of all these."""
+    """Return the `Route.match` that matches every request that any of `matches` does."""
     found = {value for match in matches for value in match}
     if not all(BELOW in match for match in matches):
         found.discard(BELOW)
@@ -117,9 +127,9 @@ def widest(matches: Sequence[tuple[str, ...]]) -> tuple[str, ...]:
 
 
 def combined(sites: Iterable[Site]) -> list[Site]:
-    """Return one site for each service and address, with the protections and gaps of all that it stands for.
+    """Merge the sites that have the same service and address, with the protections and gaps of them all.
 
-    One for plain HTTP gives way to one for HTTPS, to which the route redirects.
+    A site for plain HTTP is dropped if there is one for HTTPS, because the route redirects to HTTPS.
     """
     groups: dict[tuple[str, str], list[Site]] = {}
     for site in sites:
@@ -138,7 +148,9 @@ def combined(sites: Iterable[Site]) -> list[Site]:
 
 
 def _with_needed_match(sites: list[Site]) -> Iterator[Site]:
-    """Keep `match` only where whole segments would take a request away from a guarded site."""
+    """Keep `match` only where it is needed: where matching by whole segments would take a request away from a
+    guarded site.
+    """
     guarded = [site.route for site in sites if site.is_guarded]
     for site in sites:
         route = site.route

@@ -18,14 +18,18 @@ _KEY = re.compile(r"traefik\.http\.(routers|services|middlewares)\.([^.]+)\.(.+)
 _VERSION_1 = re.compile(r"traefik\.(?:[^.]+\.)?frontend\.", re.IGNORECASE)
 _ENTRY_POINT = re.compile(r"--entrypoints\.([^.]+)\.http\.(middlewares|tls\.options)=(.+)", re.IGNORECASE)
 _PLAIN_ENTRY_POINTS = frozenset({"web", "http"})
-"""The usual names of the one on port 80."""
+"""The usual names of the entry point on port 80."""
 _ROUTER_FIELDS = re.compile(
     r"rule|rulesyntax|entrypoints|middlewares|service|priority|tls|tls\.certresolver|tls\.domains.*"
     r"|observability\..*"
 )
-"""The others, such as `tls.options` and `parentrefs`, can keep clients out."""
+"""The fields of a router that are understood. Any other, such as `tls.options` or `parentrefs`, can keep
+clients out, and becomes a `Gap`.
+"""
 _NOOP = "noop@internal"
-"""The service that answers by itself, and so keeps a path from every container."""
+"""Traefik's service that answers by itself. A router that leads to it keeps its path away from every
+container.
+"""
 _HIGHEST = 2**63
 _FALSE = ("false", "f", "0")
 
@@ -52,7 +56,9 @@ class _Candidate(NamedTuple):
 def read(
     labels: Mapping[str, Mapping[str, str]], arguments: Sequence[str], variables: Mapping[str, str]
 ) -> list[Site]:
-    """Return the sites in the labels of a stack's services. The other arguments are its own Traefik's."""
+    """Return the sites in the labels of a stack's services. `arguments` and `variables` are those of the
+    stack's own Traefik.
+    """
     enabled = {name: found for name, found in labels.items() if _is_enabled(found)}
     options = [*arguments, *map("=".join, pairwise(arguments))]
     for key, text in variables.items():
@@ -72,9 +78,11 @@ def _is_enabled(labels: Mapping[str, str]) -> bool:
 
 
 def _serving(candidates: Sequence[_Candidate]) -> Iterator[_Candidate]:
-    """Leave out the routers that redirect to HTTPS. One that is guarded serves the requests that a load
-    balancer has received over HTTPS. So it counts if its service has no other kind, or if its requests would
-    fall to a router for plain HTTP.
+    """Leave out the routers that only redirect to HTTPS, with one exception.
+
+    A guarded router of that kind still serves the requests that a load balancer has received over HTTPS. So
+    it is kept if its service has no other kind of router, or if its requests would otherwise fall to a router
+    for plain HTTP.
     """
     others = [one.site for one in candidates if not one.redirects_to_https]
     served = {site.service for site in others}
@@ -88,8 +96,10 @@ def _serving(candidates: Sequence[_Candidate]) -> Iterator[_Candidate]:
 
 
 def _behind(guards: Sequence[_Candidate], candidate: _Candidate) -> Site | None:
-    """Return its site, given the restricting routers that may outrank it. Among routes, an exact host and a
-    longer path win instead. So it is left out if one takes all its requests, and has a gap if one takes some.
+    """Return the candidate's site, given the restricting routers in `guards` that may outrank it.
+
+    Traefik chooses a router by priority, but among routes an exact host and a longer path win. So the site is
+    left out (None) if a guard takes all of its requests, and gets a gap if a guard takes some of them.
     """
     site = candidate.site
     for first in guards:
@@ -112,7 +122,7 @@ def _behind(guards: Sequence[_Candidate], candidate: _Candidate) -> Site | None:
 
 
 def _outranks(first: _Candidate, second: _Candidate) -> bool:
-    """Return whether the first gets the requests for the second's host that both match."""
+    """Return whether `first` gets the requests that both routers match on the host of `second`."""
     if first.priority < second.priority or first.router == second.router or not second.site.has_host:
         return False
     if first.priority == second.priority and first.site.route.address == second.site.route.address:
@@ -125,7 +135,9 @@ def _outranks(first: _Candidate, second: _Candidate) -> bool:
 
 
 class _Reader:
-    """Any container can use the services and middlewares that another defines."""
+    """Reads the labels of all of a stack's services together, because any container can use the Traefik
+    services and middlewares that another defines.
+    """
 
     def __init__(self, labels: Mapping[str, Mapping[str, str]], arguments: Sequence[str]) -> None:
         self._defined: dict[tuple[str, str], dict[str, _Definition]] = {}
@@ -165,7 +177,9 @@ class _Reader:
                 yield from self._sharing(router, found)
 
     def _sharing(self, router: _Definition, found: Sequence[_Candidate]) -> Iterator[_Candidate]:
-        """Yield the protection for the other containers that define the router's service. It is no route."""
+        """Yield the router's protections for the other containers that also define its Traefik service. These
+        sites have no host, so they do not become routes.
+        """
         guarded = [one for one in found if one.restricts]
         for other in self._backends(router):
             for one in (one for one in guarded if one.site.service != other.owner):
@@ -221,7 +235,9 @@ class _Reader:
             )
 
     def _backends(self, router: _Definition) -> list[_Definition]:
-        """Return each definition of the service that the router leads to, with its own first."""
+        """Return each definition of the Traefik service that the router leads to. The one in the router's own
+        labels comes first.
+        """
         names = [local_name(router.fields.get("service", ""))]
         if not names[0]:
             names = [name for name, same in self._of_kind("services") if router.owner in same]
@@ -229,7 +245,7 @@ class _Reader:
         return sorted(found, key=lambda one: one.owner != router.owner)
 
     def _backend(self, router: _Definition) -> tuple[Site, list[str]]:
-        """Return a site for the service that the router leads to, and that one's middlewares."""
+        """Return a site for the Traefik service that the router leads to, and that service's middlewares."""
         found = self._backends(router)
         if not found:
             return Site(router.owner, target=local_name(router.fields.get("service", ""))), []

@@ -10,7 +10,7 @@ from swarmpy.model.syntax.durations import NANOSECONDS, parse_duration
 Fields = Mapping[str, str]
 """The labels of a router, service or middleware, by the rest of their keys in lower case."""
 MAX_MIDDLEWARES = 50
-"""For one router, with those in its chains."""
+"""The most middlewares that are applied for one router, including those in its chains."""
 _REDIRECT = re.compile(
     r"\^?https?\??://(?P<optional>\(\?:www\\?\.\)\?)?(?P<host>[a-z0-9.\\-]*)(?P<slash>/?)\(\.[*+]\)\$?"
 )
@@ -28,7 +28,9 @@ def local_name(reference: str) -> str:
 
 
 def apply(site: Site, references: Iterable[str], defined: Mapping[str, Fields]) -> Site:
-    """Return the site behind these middlewares. Each that cannot be applied in full is a gap."""
+    """Return the site with these middlewares applied. Each one that cannot be applied in full becomes
+    a gap.
+    """
     pending = list(references)
     for _ in range(MAX_MIDDLEWARES):
         if not pending:
@@ -108,7 +110,10 @@ def _redirect_scheme(site: Site, name: str, fields: Fields) -> Site:
 
 
 def _redirect_regex(site: Site, name: str, fields: Fields) -> Site:
-    """Recognize the expressions that lead to another host. Running a user's could take any time."""
+    """Apply a `redirectregex` that has one of the known forms for a redirect to another host.
+
+    The user's expression is never run, because that could take any amount of time.
+    """
     source = _REDIRECT.fullmatch(fields.get("regex", ""))
     target = _TARGET.fullmatch(fields.get("replacement", ""))
     if source is None or target is None or source["slash"] != target["slash"]:
@@ -153,4 +158,6 @@ _KINDS: dict[str, tuple[Callable[[Site, str, Fields], Site], tuple[str, ...]]] =
     "compress": (_compress, ("excludedcontenttypes", "minresponsebodybytes", "encodings")),
     "retry": (_retry, ("attempts", "initialinterval")),
 }
-"""Each with the fields that it applies, or that make no difference to who is served."""
+"""By kind of middleware, the function that applies it, and its accepted fields. Each field is either applied,
+or makes no difference to who is served.
+"""

@@ -103,8 +103,10 @@ class TaskEndpoint(EndpointSpec, frozen=True):
     """The ports of those routes, with 0 for the image's own. Empty if they are unknown."""
 
     def is_outdated_by(self, new: TaskEndpoint) -> bool:
-        """Whether the task must be replaced. Routes can be added and removed, but a new task has to show that
-        it serves a port that takes another's place.
+        """Return whether the task must be replaced to get the `new` endpoint.
+
+        Routes can be added and removed without that. But if one port replaces another, a new task has to show
+        that it serves the new port.
         """
         if (self.mode, self.ports, self.routed) != (new.mode, new.ports, new.routed):
             return True
@@ -148,8 +150,8 @@ class ServiceSpec(Spec, frozen=True):
 
     @property
     def update(self) -> UpdateConfig:
-        """The effective update configuration (default: one task at a time). Its order holds only without
-        shared volumes: read `Service.update_order`.
+        """The effective update configuration (default: one task at a time). Its `order` ignores shared
+        volumes, so read `Service.update_order` for the real order.
         """
         return self._effective(self.update_config, "rollback" if self.routes else "pause")
 

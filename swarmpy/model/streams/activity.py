@@ -1,6 +1,6 @@
-"""The work of the services that a migrating task depends on (see `plan.agent.tasks.migration`).
+"""The activity of the services that a migrating task depends on (see `plan.agent.tasks.migration`).
 
-The leader reads it from their nodes, and tells the task's node. Nothing of it is stored.
+The leader reads it from their nodes, and sends it to the migrating task's node. None of it is stored.
 """
 
 import msgspec

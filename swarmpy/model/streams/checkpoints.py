@@ -25,7 +25,9 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
     """As in `Checkpoint`."""
     holds: Holds = Holds()
     keeps_copies: bool = False
-    """Whether snapshots go on using the copies. The leader adds these two fields only for the call."""
+    """Whether snapshots go on using the copies. The leader sets this and `holds` only when it makes
+    the call.
+    """
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):

@@ -164,8 +164,8 @@ class Digests(msgspec.Struct, frozen=True):
 
 
 SAMPLES = NodeCall("history.samples", Empty, Sample, timeout=30.0)
-"""The leader sends a `Subscription` once the stream is open, since opening it can take seconds, by which the
-node's times would be off. The node then sends a sample every tick, and each extends the timeout.
+"""The leader sends a `Subscription` only once the stream is open. Opening it can take seconds, and the node's
+times would be off by that much. The node then sends a sample every tick, and each sample extends the timeout.
 """
 KEEP = NodeCall("history.records.keep", Empty, Done, timeout=10.0)
 """The leader sends `Records` on the stream, not in the request, and the manager confirms each message."""

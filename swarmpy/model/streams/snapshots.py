@@ -21,8 +21,8 @@ from swarmpy.model.calls import Done, Empty, NodeCall
 from swarmpy.model.objects import Repository
 from swarmpy.model.streams.volumes import LocalVolume
 
-# How a volume was read: from a copy; directly, and last with its writers frozen; directly with no write
-# meanwhile; directly after a command; or not.
+# How a volume was read. FREEZE: from a copy. DIRECT: directly, and in the last pass with its writers frozen.
+# UNCHANGED: directly, with no write meanwhile. COMMAND: directly, after a command. EXCLUDED: not at all.
 FREEZE = "freeze"
 DIRECT = "direct"
 UNCHANGED = "unchanged"
@@ -36,7 +36,7 @@ class CopyRecord(msgspec.Struct, frozen=True, kw_only=True):
     number: int
     state: Literal["copying", "complete", "restoring", "restored"]
     suffix: str = ""
-    """That of a checkpoint's restore, which it also identifies."""
+    """The `Checkpoint.suffix` of a checkpoint's restore. It also identifies that restore."""
     replaced: int = 0
     """The inode number of the data that the restore replaces."""
 
@@ -52,7 +52,10 @@ class Holds(msgspec.Struct, frozen=True, kw_only=True):
     copies: tuple[tuple[str, int], ...] = ()
 
     def has_ended(self, name: str, record: CopyRecord) -> bool:
-        """Return whether the record no longer counts. A request cannot end a hold that is newer than it."""
+        """Return whether the hold in `record` has ended.
+
+        A hold that is newer than `at` has not, because the cluster state of that time could not list it yet.
+        """
         is_known = record.number <= self.at
         return is_known and (name, record.number) not in self.copies and record.state != "restoring"
 
@@ -87,7 +90,9 @@ class SaveParams(msgspec.Struct, frozen=True, kw_only=True):
     commands: dict[str, str] = {}
     """By service ID, what runs in its tasks instead of a freeze."""
     needs_command: tuple[str, ...] = ()
-    """The volumes of tasks that have a command and should be running. Without it, they hold an old result."""
+    """The volumes of tasks that have a snapshot command and should be running. If the command does not run,
+    these volumes still have its old result.
+    """
     changing: tuple[str, ...] = ()
     """The volumes that changed during an earlier attempt, and are therefore copied."""
     direct: tuple[str, ...] = ()
@@ -95,9 +100,13 @@ class SaveParams(msgspec.Struct, frozen=True, kw_only=True):
     backs_off: bool = False
     """Whether to fail at once if a freeze of these volumes has timed out lately."""
     is_extended: bool = False
-    """Whether `freeze_timeout` is the longer limit, which a scheduled snapshot may use up once a day."""
+    """Whether `freeze_timeout` is the longer limit. A scheduled snapshot may run into that limit once
+    a day.
+    """
     deferred: bool = False
-    """Whether the repositories and parents follow after the freeze, which then does not depend on them."""
+    """Whether the repositories and parents are sent only after the freeze, so that the freeze does not depend
+    on them.
+    """
     holds: Holds = Holds()
     copy: int = 0
     """The number under which a deferred save holds its copies."""
@@ -157,7 +166,7 @@ class BindsParams(msgspec.Struct, frozen=True):
 
 
 class BindsReply(msgspec.Struct, frozen=True):
-    """Those that exist. One that must not be read is not `on_disk`."""
+    """The requested sources that exist. A source that must not be read has `on_disk` set to False."""
 
     end: list[LocalVolume]
 
@@ -170,7 +179,9 @@ class CleanParams(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ReleaseParams(msgspec.Struct, frozen=True, kw_only=True):
-    """Lets the volumes' copies give way again, unless they are still held."""
+    """Ends the holds on the volumes' copies, apart from those in `holds`, so that the copies may be
+    overwritten or removed again.
+    """
 
     volumes: tuple[str, ...]
     holds: Holds
@@ -184,7 +195,7 @@ class KeepParams(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class KeepReply(msgspec.Struct, frozen=True):
-    """The names of those that exist."""
+    """The names of the requested volumes that exist."""
 
     end: list[str]
 

@@ -26,7 +26,9 @@ class FoundMount(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Details(msgspec.Struct, frozen=True, kw_only=True):
-    """What a stack is compared with. Its values may be secrets, so it is never stored."""
+    """The settings of an old container, with which the stack is compared. They may contain secrets, so they
+    are never stored.
+    """
 
     number: int = 1
     is_restarting: bool = False
@@ -47,7 +49,9 @@ class Details(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Neighbour(msgspec.Struct, frozen=True, kw_only=True):
-    """A container that is no task and no service of the project. One of `docker compose run` is one."""
+    """A container that is neither a task nor a service of the project, such as one from `docker
+    compose run`.
+    """
 
     name: str
     project: str = ""

@@ -18,7 +18,9 @@ LATENCY_BOUNDS_MS = (
 """Inclusive upper bounds of the latency buckets. One more bucket holds the slower responses."""
 BUCKETS = len(LATENCY_BOUNDS_MS) + 1
 GIVE_UP_MS = 1000
-"""A client that leaves after waiting longer has given up. One that leaves sooner has only cancelled."""
+"""A client that leaves after waiting longer than this has given up. A client that leaves sooner has only
+cancelled its request.
+"""
 
 
 class Counts(msgspec.Struct, frozen=True):
@@ -157,7 +159,9 @@ class TaskTraffic(msgspec.Struct, frozen=True):
     """Requests that have now been waiting for their response headers for about a second or more."""
     recent: Outcomes = Outcomes()
     latest: Outcomes = Outcomes()
-    """The outcomes of the last minutes, and the last seconds, with any requests; see `TaskHistory`."""
+    """`recent` has the outcomes of the last minutes that had any requests, and `latest` those of the last
+    such seconds; see `TaskHistory`.
+    """
 
     def __add__(self, other: TaskTraffic) -> TaskTraffic:
         return TaskTraffic(
@@ -181,7 +185,7 @@ class PoolTraffic(msgspec.Struct, frozen=True):
     """The requests that got no connection to a task. With `max-requests`, most waited too long for one."""
 
     def since(self, earlier: PoolTraffic) -> PoolTraffic:
-        """Return the increase over an earlier reading. It is vacant if both are."""
+        """Return the increase over an earlier reading. The result is vacant only if both readings are."""
         tasks = {
             key: TaskTraffic(one.total.since(earlier.tasks.get(key, TaskTraffic()).total), one.waiting)
             for key, one in self.tasks.items()
@@ -221,7 +225,7 @@ READ = NodeCall("traffic.read", Query, Totals, timeout=4.0)
 PROXY_STATUS = NodeCall("proxy.status", Empty, ProxyStatus, timeout=10.0)
 """The node brings its proxy up to date before it answers."""
 ANNOUNCE_TOKEN = NodeCall("proxy.token", AcmeToken, ProxyStatus, timeout=10.0)
-"""The same, once it has given its proxy the token."""
+"""The node gives its proxy the token, and then answers as for PROXY_STATUS."""
 
 
 class Traffic(msgspec.Struct, frozen=True):

@@ -35,7 +35,9 @@ class Pass(StrEnum):
     DIFFERENCE = "difference"
     """Does the same once the source is idle."""
     VERIFY = "verify"
-    """Compares all content and copies what differs, since a write through mmap may leave no new time."""
+    """Compares all content and copies what differs, because a write through mmap may not change a file's
+    modification time.
+    """
 
 
 class VolumeContainer(msgspec.Struct, frozen=True, kw_only=True):
@@ -90,7 +92,9 @@ class LocalVolume(msgspec.Struct, frozen=True, kw_only=True):
     mark: Mark | None = None
     """Like `empty`, this is read only for a survey."""
     aside: int = 0
-    """Within its node, selects the copy that was set aside under this number in place of the usual one."""
+    """If set, selects the local copy that was set aside under this number, in place of the usual local copy.
+    It is used only within the volume's node.
+    """
 
 
 def check_access(volume: LocalVolume, *, idle: bool = False) -> None:
