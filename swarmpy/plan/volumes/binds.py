@@ -125,7 +125,8 @@ def _own(records: list[BindSource], task: Task) -> list[BindSource]:
 def _is_allowed(state: ClusterState, task: Task, item: BindSource) -> bool:
     """Return whether the task's constraints allow the source's node.
 
-    A removed node is allowed for a slot that used the source, unless a constraint names another node.
+    A removed node is allowed for a slot that used the source, unless a `node.id==` or `node.hostname==`
+    constraint lacks that node's ID.
     """
     expressions = task.view.placement.constraints
     if (node := state.nodes.get(item.node_id)) is not None:
