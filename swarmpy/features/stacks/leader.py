@@ -93,9 +93,12 @@ class ReleaseDriver:
             logger.warning("release not advanced: stack=%r error=%r", release.stack, error.message)
 
     async def _keep_logs(self, release: Release, failed: tuple[str, ...]) -> None:
-        """Save the failed tasks' last lines, before a rollback or the next release removes the containers."""
+        """Save the failed tasks' last log lines, before a rollback or the next release removes the
+        containers.
+        """
         state = self._leader.state
-        services = dict.fromkeys((*failed, *release.changed))  # one may have failed for its dependency
+        # Include the changed services, since a service may have failed because of a dependency.
+        services = dict.fromkeys((*failed, *release.changed))
         tasks = list(progress.failed_tasks(state, services))
         if release.route_check and not tasks:
             tasks = list(filter(None, map(state.tasks.get, release.route_check.tasks)))

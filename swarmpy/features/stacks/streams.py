@@ -1,4 +1,4 @@
-"""A deployment's requests: about bind sources, volumes, images, routes, and the logs of its failed tasks."""
+"""A deployment's requests to nodes, about bind sources, volumes, images, routes and failed tasks' logs."""
 
 import asyncio
 from collections.abc import Iterable, Mapping
@@ -30,7 +30,9 @@ from swarmpy.streams.fan_out import ask_each, ask_nodes
 from swarmpy.streams.route_probes import probe_tasks
 
 BASELINE_TIMEOUT = route_health.MAX_PROBE_TIMEOUT / 3
-"""Probes get less time before a release than after it, so that a page that is always slow fails none."""
+"""Probes get less time before a release than after it, so that a page that is always slow does not make a
+release fail.
+"""
 
 COMPARE_TIMEOUT = 30.0
 """Seconds by which comparing images may delay a deployment."""
@@ -52,7 +54,10 @@ async def inspect_sources(open_stream: OpenStream, state: ClusterState, stack: S
 async def find_local_networks(
     open_stream: OpenStream, state: ClusterState, names: Iterable[str], user: User | None
 ) -> dict[str, set[str]]:
-    """Return `Obstacles.local_networks`. A deployer learns only of names that begin with its stack's."""
+    """Return `Obstacles.local_networks`.
+
+    A deployer learns only of names that begin with its stacks' names.
+    """
     new = [name for name in names if state.network_named(name) is None]
     if user is not None:
         new = [name for name in new if name.startswith(tuple(f"{stack}_" for stack in user.stacks))]
@@ -168,7 +173,10 @@ async def keep_logs(
 async def read_logs(
     open_stream: OpenStream, state: ClusterState, release_id: str
 ) -> list[failure_logs.TaskLog]:
-    """Return a failed release's logs from any manager. Raises Unavailable if that is in doubt."""
+    """Return a failed release's logs from any manager.
+
+    Raises Unavailable if none are found while some manager does not answer.
+    """
     found: dict[str, failure_logs.TaskLog] = {}
 
     async def read(node: Node) -> str:
@@ -187,7 +195,7 @@ async def read_logs(
 async def with_route_check(
     open_stream: OpenStream, now: int, state: ClusterState, release: Release
 ) -> Release:
-    """Return a release that is about to start, with how its stack's routes do now."""
+    """Return a release that is about to start, with a baseline of how its stack's routes answer now."""
     changed = {step.service_name for step in steps.decode(release.steps)} - {""}
     queries = baseline.queries(state, release, changed)
     samples = await sample_routes(open_stream, state, queries, BASELINE_TIMEOUT)
@@ -219,7 +227,10 @@ async def sample_routes(
 async def with_snapshot(
     control: kept_data.Control, state: ClusterState, steps: list[Step], *, rollback: bool = False
 ) -> list[Step]:
-    """Wait for the snapshot before a release, and report it with the last service. Raises ClusterError."""
+    """Wait for the snapshot before a release, and add its notes to the last service's step.
+
+    Raises ClusterError.
+    """
     need = release_data.need(state, (step.command for step in steps if step.command), rollback=rollback)
     if need is None:
         return steps

@@ -38,14 +38,15 @@ async def apply_as_release(
     """Hand the steps to the leader, wait until it has applied them, and return the release's number.
 
     Directories, secrets and configs come first. They change nothing that the stack runs, and can be larger
-    than a Raft log entry. So can the other steps, which are then applied one by one. The notes on the
-    release's snapshot are added to `steps`. Raises StackError.
+    than a Raft log entry. If the other steps are too large for one entry as well, they are applied one by
+    one. The notes on the release's snapshot are added to `steps`. Raises StackError.
     """
     first = [step for step in steps if _is_preparation(step)]
     rest = [step for step in steps if step.command is not None and not _is_preparation(step)]
     encoded = stored.encode(stored.from_plan(rest))
     try:
-        check_idle(planned_on, release.stack)  # or the steps would miss what that release changed next
+        # Otherwise the steps would miss what the running release changed after they were planned.
+        check_idle(planned_on, release.stack)
         if len(encoded) > stored.MAX_BYTES and release.takeover:
             raise InvalidArgument("it is too large for a release, which a take-over needs: split it")
         if len(encoded) > stored.MAX_BYTES and release.atomic:
@@ -65,7 +66,8 @@ async def apply_as_release(
         now = max(state.at, context.clock.now())
         release = await with_route_check(control.open_stream, now, state, replace(release, steps=encoded))
         await context.submit(StartRelease(release=release, follows=follows))
-        if release.takeover:  # its steps come after a pull and a snapshot, which the client follows
+        # A take-over's steps wait for a pull and a snapshot, whose progress the client follows.
+        if release.takeover:
             return (await control.read_state()).releases[release.id].number
         release = await _wait_until_applied(context, release.id)
     except ClusterError as error:
@@ -81,7 +83,10 @@ def _is_preparation(step: Step) -> bool:
 
 
 def _sparing(step: Step, services: tuple[str, ...]) -> Step:
-    """Keep a new revision from restarting the services that the plan removes before it."""
+    """Return the step so that a new revision of a secret or config does not restart the given `services`.
+
+    Those are the services that the plan removes.
+    """
     if not isinstance(step.command, ReviseFile):
         return step
     return dataclasses.replace(step, command=replace(step.command, skip=step.command.skip + services))

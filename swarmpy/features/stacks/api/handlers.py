@@ -95,10 +95,13 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     files: tuple[str, ...] = ()
     """The Compose files, relative to the project's folder."""
     is_incomplete: bool = False
-    """Whether the client has found errors of its own, and only asks what else is missing."""
+    """Whether the client has already found errors of its own, and only asks what else the stack lacks."""
     read_as_compose: bool = False
     reading_is_complete: bool = False
-    """Whether the client has read the variables, and all else, as Compose does. Later ones then must too."""
+    """Whether the client has read everything in the files as Compose does, not only the variables.
+
+    Later deployments must then do the same.
+    """
     override: OverrideChoice | None = None
     add_routes: tuple[str, ...] = ()
     remove_routes: tuple[str, ...] = ()
@@ -106,7 +109,10 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     label_routes: bool | None = None
     run: str = ""
     needed: frozenset[str] = frozenset()
-    """For `swarmpy run`, the names of its service and of that one's dependencies. No others are added."""
+    """For `swarmpy run`: the name of its service, and those of that service's dependencies.
+
+    No other service is added.
+    """
 
 
 class StacksApi:
@@ -116,7 +122,7 @@ class StacksApi:
         self._blobs = blobs
         self._context = context
         self._copying: dict[str, asyncio.Task[None]] = {}
-        """By stack, until its volumes have been copied ahead of a release."""
+        """By stack, the running task that copies the stack's volumes ahead of a release."""
 
     def routes(self) -> list[Route]:
         """Declare the routes."""
@@ -136,7 +142,7 @@ class StacksApi:
         ]
 
     async def settings(self, request: web.Request) -> web.Response:
-        """List what operators have set on a stack, and the defaults that it does not have."""
+        """List what operators have set on a stack, and the default settings that do not apply to it."""
         state = await self._context.control().read_state()
         name = request.match_info["name"]
         whole = await self._context.unfiltered_control().read_state()
@@ -148,11 +154,13 @@ class StacksApi:
         return render.json_response(reply | ({"has_taken_over": True} if name in state.takeovers else {}))
 
     async def check(self, request: web.Request) -> web.Response:
-        """Before a stack's images are built, report all that it lacks, and prepare the release."""
+        """Before a stack's images are built, report all that the stack lacks, and start copying
+        its volumes.
+        """
         params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
         try:
             stack, predecessor = await self._read_stack(request, params)
-            if predecessor.node_id:  # only the plan tells what the tasks would mount
+            if predecessor.node_id:  # For a take-over, only the plan tells what the tasks would mount.
                 await self._plan(stack, predecessor)
         except stacks.StackError as error:
             return error_response(error, [])
@@ -176,7 +184,10 @@ class StacksApi:
     async def _read_stack(
         self, request: web.Request, params: _DeployBody
     ) -> tuple[stacks.Stack, Predecessor]:
-        """Return the stack with its settings, and as its user may deploy it. Raises StackError."""
+        """Return the stack with its settings applied, as its user may deploy it, and its predecessor.
+
+        Raises StackError.
+        """
         stack = _stack(request.match_info["name"], params)
         predecessor = await self._predecessor(stack.name, params.files, params.builds)
         state = await self._context.unfiltered_control().read_state()
@@ -241,7 +252,8 @@ class StacksApi:
         steps = await with_hidden_files(self._blobs, state, steps)
         steps = await with_layer_databases(control.open_stream, state, steps)
         for step in steps:
-            is_new = isinstance(step.command, CreateNetwork) and not step.differences  # not a recreated one
+            # a recreated network has differences
+            is_new = isinstance(step.command, CreateNetwork) and not step.differences
             if is_new and step.name not in predecessor.networks:
                 await check_name_free(self._context, step.name)
         return state, steps, takeover
@@ -264,7 +276,8 @@ class StacksApi:
                 for command in choice.commands(state, stack.name, stack.label_choice):
                     await self._context.submit(command)
                 number = await shielded(self._apply(state, stack, params, steps, applied, takeover))
-                await self._record_reading(stack.name, params)  # services created outside a release end it
+                # Record it again, because creating services outside a release can delete the record.
+                await self._record_reading(stack.name, params)
                 await self._record_choice_of_run(state, stack.name, params)
         except stacks.StackError as error:
             return error_response(error, applied)
@@ -280,7 +293,10 @@ class StacksApi:
             )
 
     async def _record_choice_of_run(self, before: ClusterState, name: str, params: _DeployBody) -> None:
-        """A run in a deployed stack chooses nothing: it may come from a laptop, with that one's files."""
+        """Store the override choice of a `swarmpy run`, but only if that run begins the stack.
+
+        A run in a deployed stack chooses nothing, because it may come from a laptop with different files.
+        """
         begins_stack = all(service.view.is_temporary for service in owned(before, SERVICE, name))
         if params.run and params.override and begins_stack and gate_is_open(before):
             await self._context.submit(ChooseOverride(stack=name, choice=params.override))
@@ -297,7 +313,7 @@ class StacksApi:
         """Apply the steps, and return the number of their release if they make one.
 
         A deployment that changes nothing is a release only if the last release did not succeed, or if it
-        lacks a variable that the last one had, or if it changes a setting.
+        lacks a variable that the last release had, or if it changes a setting.
         """
         name = stack.name
         last = history.latest(state, name)

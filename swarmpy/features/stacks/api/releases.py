@@ -1,4 +1,4 @@
-"""`/swarmpy/v1/stacks/{name}/releases`, `/diff` and `/rollback`: a stack's history, and going back."""
+"""`/swarmpy/v1/stacks/{name}/releases`, `/diff` and `/rollback`: a stack's history, and rollbacks."""
 
 import re
 import shlex
@@ -166,7 +166,9 @@ class ReleasesApi:
         return render.json_response({"from": old.number, "to": new.number, "objects": objects})
 
     async def roll_back(self, request: web.Request) -> web.Response:
-        """Return the stack to an earlier release, as a new one, unless ?plan=true."""
+        """Roll the stack back to an earlier release, which makes a new release. ?plan=true only shows the
+        steps.
+        """
         dry_run = body.strict_flag(request, "plan")
         params = body.convert(RollbackBody, await body.read_object(request))
         state = await self._context.unfiltered_control().read_state()
@@ -218,7 +220,7 @@ def _may_roll_back(stack: str) -> bool:
 
 
 def last_return(now: int, state: ClusterState, stack: str) -> render.Json | None:
-    """Render which snapshot the stack last returned to, while the data that this replaced is kept."""
+    """Render the stack's last restore from a snapshot, for as long as the data that it replaced is kept."""
     release = history.last_return(state, stack)
     if release is None or release.data is None or now > release.created_at + 7 * DAY:
         return None
@@ -226,7 +228,7 @@ def last_return(now: int, state: ClusterState, stack: str) -> render.Json | None
     keys = [in_place_of(state, one.name, one.target) for one in release.data.volumes]
     names = [] if coverage.is_whole(state, stack, keys) else sorted({name for name, _ in keys})
     if names and has_changed_other_data(state, stack, release.number, names):
-        key = ""  # the undo would run earlier code on that data
+        key = ""  # Offer no undo command: it would run earlier code on other data that has changed since.
     stored = set(keys)
     needs_names = coverage.obstacle(state, coverage.of_stack(state, stack, stored), stored, 0, is_undo=True)
     named = names if needs_names else []

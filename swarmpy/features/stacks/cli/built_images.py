@@ -21,9 +21,9 @@ lazy from swarmpy.features.images.cli.own_engine import engine_for
 
 PUSHED_LABEL = "io.swarmpy.image"
 REGISTRY_LABEL = "io.swarmpy.built-over"
-"""Service label: the digest that the name had in its registry at that time, if it had one."""
+"""Service label: the digest that the image's name had in its registry at the time of the build, if any."""
 Built = dict[str, list[str]]
-"""By NAME:TAG, the names of its platforms in the Engine if it has several."""
+"""By NAME:TAG, the Engine's names for the image of each platform, if the build has several platforms."""
 Pins = dict[str, tuple[str, Any]]
 """By NAME:TAG, the pinned reference and its platforms."""
 
@@ -44,7 +44,8 @@ def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -
     engine = engine_for(client)
     native = ""
     chosen = _with_service_platforms(client, project, name, builds)
-    if engine is not client and (target := _platform(client)) != _platform(engine):  # as if built there
+    # Build for the manager's platform, as a build on the manager would.
+    if engine is not client and (target := _platform(client)) != _platform(engine):
         builds = [item if item.platforms else replace(item, platforms=(target,)) for item in builds]
     if any(map(build_plan.sources, builds)):
         native = _platform(engine)
@@ -71,7 +72,8 @@ def _with_service_platforms(
 ) -> dict[str, sections.Build]:
     """Return, by image, the builds that take their platform from the `platform` of their services.
 
-    Some node must have it. A deployed service keeps its architecture, as another could part it from its data.
+    Some node must have that platform. A deployed service keeps its architecture, because a change could move
+    it away from its data.
     """
     scope = Scope(project.model, name)
     chosen = {}
@@ -110,7 +112,10 @@ def push(host: str, built: Built, *, quiet: bool, dry_run: bool) -> Pins:
 
 
 def mark_pushed(services: list[dict[str, Any]], names: Built) -> None:
-    """Label the services that run the images `names`, so that the deployment fails if a prune came first."""
+    """Label the services that run the images `names` as using a pushed image.
+
+    The label makes the deployment fail if such an image was pruned in the meantime.
+    """
     for container in (spec["TaskTemplate"]["ContainerSpec"] for spec in services):
         if image_registry.with_default_tag(container["Image"]) in names:
             container["Labels"] = {**container.get("Labels", {}), PUSHED_LABEL: "pushed"}
@@ -118,8 +123,9 @@ def mark_pushed(services: list[dict[str, Any]], names: Built) -> None:
 
 @dataclass(slots=True)
 class OwnBuilds:
-    """What the names that a stack has built mean to it. A name is the stack's own build until the stack
-    builds again, or its registry gets a new image.
+    """Decides which image a name means, for the names that a stack has built.
+
+    A name means the stack's own build until the stack builds it again, or its registry gets a new image.
     """
 
     client: Client
@@ -128,7 +134,7 @@ class OwnBuilds:
     auth: dict[str, str]
     """Registry credentials by service name."""
     superseded: list[str] = field(default_factory=list)
-    """The names that mean their registry's image again."""
+    """The names that mean the registry's image again, because the registry has a new one."""
 
     def record(self, services: list[dict[str, Any]], pins: Pins) -> None:
         """Label the services that run the images `pins`, which have just been built."""

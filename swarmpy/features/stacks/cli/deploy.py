@@ -61,9 +61,9 @@ RECREATE_TIMEOUT = 3600.0
 
 @contextmanager
 def _all_problems(*further: str) -> Iterator[Problems]:
-    """End the block with a CommandError that has a line for each problem of the files, if there are any.
+    """Collect the problems of the files during the block, and then raise one CommandError with a line each.
 
-    The `further` lines follow those.
+    The `further` lines follow those lines. Nothing is raised if there are no problems.
     """
     problems = Problems()
     with problems.noted():
@@ -111,7 +111,7 @@ def deploy(parsed: ParsedArgs) -> int:
         variables.check(unset, others, plan=parsed.get_bool("plan"))
         exposed = cache(partial(deployer.check, client, project, name, stack, routes, path))
         if parsed.get_bool("build") and (is_deployer or not parsed.get_bool("plan")):
-            exposed()  # it raises for all that the stack lacks
+            exposed()  # raises an error with all that the stack lacks
         if branch := followed.by_stack(client).get(name, {}).get("branch"):
             log.add(
                 f"stack {name} follows {escape_control(branch)}, whose next commit replaces this deployment"
@@ -199,7 +199,8 @@ def _load(
         check_may_change(client, [name])
         record = releases.read_history(client, name)
     except CommandError as error:
-        with _all_problems(error.message) as problems:  # the stack's own reading may not have them
+        # Also show the daemon's error, since the files may be valid in the way that the stack reads them.
+        with _all_problems(error.message) as problems:
             stack = compose.convert(files.load(problems), name)
         for warning in stack.warnings:
             warn(f"Warning: {warning}")
@@ -227,8 +228,10 @@ def _submit(
     record: dict[str, Any],
     exposed: Callable[[], Collection[str]] = tuple,
 ) -> tuple[list[Step], int | None, list[str], list[str]]:
-    """Build, pin and send the stack. Return the steps, the release's number, the known port conflicts, and
-    the tags that may have moved unseen. `exposed` returns the new services that publish a port.
+    """Build, pin and send the stack.
+
+    Return the steps, the release's number, the known port conflicts, and the tags that could not be looked up
+    and so may have moved. `exposed` returns the new services that publish a port.
     """
     name = parsed.args[0]
     resolve = parsed.get_str("resolve-image", "always")
@@ -271,13 +274,13 @@ def _submit(
 
 
 def _followed_tags(client: Client, name: str, request: dict[str, Any], tags: list[str]) -> list[str]:
-    """Return the tags that some service follows. One that keeps its digest anyway needs no registry."""
+    """Return the `tags` that some service follows. A service that keeps its digest needs no registry."""
     if not tags:
         return []
     try:
         reply = client.call("POST", f"/swarmpy/v1/stacks/{name}/deploy", request, query={"plan": "true"})
     except ApiError:
-        return tags  # the deployment itself reports that
+        return tags  # the deployment itself reports this error
     following = (spec for spec in request["Services"] if spec["Name"] not in reply.get("kept_images", ()))
     images = {_container_spec(spec)["Image"].partition("@")[0] for spec in following}
     return [tag for tag in tags if tag in map(image_registry.with_default_tag, images)]
@@ -316,7 +319,7 @@ def _build(client: Client, project: compose.Project, name: str, parsed: ParsedAr
     """With --build, build the images and return their names."""
     if not parsed.get_bool("build"):
         return {}
-    list_stack_objects(client, name, "/services")  # fails before a long build if this is no manager
+    list_stack_objects(client, name, "/services")  # Fail before a long build if the daemon is not a manager.
     return built_images.build(client, project, name, quiet=parsed.get_bool("quiet"))
 
 
@@ -335,7 +338,7 @@ def _pin_unbuilt(
     built: built_images.Built,
     reused: built_images.Pins,
 ) -> list[str]:
-    """Pin every image but those that have just been `built`. Return what `_pin_images` does."""
+    """Pin every image except those that have just been `built`. Return the result of `_pin_images`."""
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in own.existing}
     ids = {item["Spec"]["Name"]: item["ID"] for item in own.existing}
     own_images = {*built, *reused}
@@ -357,7 +360,7 @@ def _push(
     if not plan:
         _send_deploy(
             client, takeover.path(parsed), stack, request, plan=True
-        )  # an invalid stack must not move names
+        )  # validate first, so that an invalid stack moves no image tags
         built_images.mark_pushed(stack.services, built)
     pins = built_images.push(client.host, built, quiet=parsed.get_bool("quiet"), dry_run=plan)
     own.record(stack.services, pins)
@@ -384,7 +387,7 @@ def _warn_of_paused_updates(services: list[dict[str, Any]], steps: list[Step]) -
 
 
 def _announce_downtime(steps: list[Step]) -> None:
-    """Say what the request is about to wait for."""
+    """Print which services will be stopped and recreated, since the request then waits for their tasks."""
     services = [step for step in steps if step["kind"] == "service"]
     removed = {step["name"] for step in services if step["action"] == "remove"}
     if names := sorted(removed & {step["name"] for step in services if step["action"] == "create"}):
@@ -472,12 +475,12 @@ def _pin_images(
     built: Collection[str] = (),
     ids: Mapping[str, str] | None = None,
 ) -> list[str]:
-    """Pin each service's image digest and platforms. Return the tags that keep a digest from their registry
-    because it no longer answers.
+    """Pin each service's image digest and platforms. Return the tags that keep their earlier digest because
+    their registry no longer answers.
 
     An image whose name is unchanged keeps its deployed values unless the registry returns new ones, so a
     registry outage restarts nothing. The `built` images are left to the caller. `ids` has the IDs of the
-    deployed services by name, whose stored credentials serve where `auth` has none.
+    deployed services by name. Their stored credentials are used where `auth` has none.
     """
     lookups: dict[tuple[str, str], list[Spec]] = {}
     for spec in services:

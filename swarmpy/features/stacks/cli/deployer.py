@@ -24,8 +24,9 @@ def builds_as_deployer(client: Client, project: compose.Project) -> bool:
 
 
 def name_images(client: Client, project: compose.Project, stack: str, *, builds: bool) -> None:
-    """Replace the local names, such as `backend`, that the stack may not push. A name with a slash stays,
-    because a later deployment without --build is meant to look in its registry.
+    """Replace the local image names, such as `backend`, that the stack may not push with names of its own.
+
+    A name with a slash stays, because a later deployment without --build is meant to look in its registry.
     """
     grants = client.get("/swarmpy/v1/grants")["grants"].get(stack, ())
     labels = (item["Spec"]["Labels"] for item in list_stack_objects(client, stack, "/services"))
@@ -47,9 +48,10 @@ def check(
     fields: dict[str, Any],
     path: str,
 ) -> list[str]:
-    """Before a build, raise CommandError for all that the stack lacks. The daemon prepares the release.
+    """Before a build, have the daemon check the stack and prepare its release.
 
-    Return the names of the new services that are going to publish a port.
+    Return the names of the new services that are going to publish a port. Raises CommandError with all that
+    the stack lacks.
     """
     request = describe_stack(project, name, stack) | {"Builds": sorted(built_images.buildable(project, name))}
     try:
@@ -69,7 +71,7 @@ def other_obstacles(
     fields: dict[str, Any],
     path: str,
 ) -> list[str]:
-    """Return what the daemon has against a stack that cannot be deployed anyway, as at most one text."""
+    """Return the daemon's further objections to a stack that already has errors, as a list of at most one."""
     try:
         request = describe_stack(project, name, stack) | fields | {"IsIncomplete": True}
         request["Builds"] = sorted(built_images.buildable(project, name))

@@ -104,7 +104,10 @@ def services(parsed: ParsedArgs) -> int:
 
 
 def read_settings(client: Client, name: str) -> dict[str, Any]:
-    """Return a stack's settings, or none if the request fails. The command's own then reports why."""
+    """Return a stack's settings, or empty ones if the request fails.
+
+    The command's own request then fails too, and reports why.
+    """
     try:
         return dict(client.get(f"/swarmpy/v1/stacks/{name}/settings"))
     except CommandError:
@@ -193,9 +196,10 @@ def _wait_until_compose_can_start(client: Client, name: str) -> None:
 
 
 def _cancel_release(client: Client, name: str, *, wait: bool) -> bool:
-    """Cancel a release that has yet to create the stack's services, as a clone has while it copies.
+    """Cancel a release that has not created the stack's services yet, such as a clone that is copying data.
 
-    Return whether there was one. The removal of a service cancels any other.
+    Return whether there was such a release. Any other release is cancelled when one of its services is
+    removed.
     """
     if list_stack_objects(client, name, "/services"):
         return False
@@ -221,7 +225,10 @@ def _is_running(client: Client, name: str, number: int) -> bool:
 
 
 def _report_deleted_settings(client: Client, name: str, earlier: list[dict[str, Any]]) -> None:
-    """A stack with a repository keeps those of its routes."""
+    """Print the `earlier` settings that the removal has deleted.
+
+    A followed stack keeps its route settings.
+    """
     if not earlier:
         return
     left = {item["summary"] for item in read_settings(client, name)["settings"]}
@@ -233,7 +240,8 @@ def _report_deleted_settings(client: Client, name: str, earlier: list[dict[str, 
 def _wait_until_stopped(client: Client, name: str) -> None:
     """Wait for the stack's tasks to stop, ignoring tasks on nodes that are down.
 
-    Raises CommandError if only nodes that report a problem have had tasks left for PENDING_TIMEOUT.
+    Raises CommandError if, for PENDING_TIMEOUT, all remaining tasks are on nodes that report a problem, and
+    none of them stops.
     """
     last_reported = 0
     shown = ""

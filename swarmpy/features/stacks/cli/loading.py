@@ -1,4 +1,4 @@
-"""Loads the Compose files of a command, with the stack's reading and its choice about the override file."""
+"""Loads a command's Compose files in the way that the stack reads them, with or without the override file."""
 
 import os
 import shlex
@@ -82,9 +82,10 @@ class Files:
         return Reading(stored == "compose", stored == "compose", keeps, deployed)
 
     def _has_volume(self, client: Client) -> bool:
-        """Return whether a node has one of the files' volumes, which the cluster may never have used.
+        """Return whether a node has one of the files' volumes, even if the cluster has never used it.
 
-        One that `docker compose` has created does not count: its data depends on Compose's reading.
+        A volume that `docker compose` created does not count, because its data was written with the files
+        read as Compose reads them.
         """
         names = set()
         for reading in (Reading(), Reading(env_files=False, variables=False, keeps="everything")):
@@ -118,7 +119,7 @@ class Files:
 
 
 def _has_been_deployed(specs: dict[str, Any], history: History) -> bool:
-    """Return whether the stack has other services than those that `swarmpy run` has started for a command."""
+    """Return whether the stack has services other than those that `swarmpy run` started for a command."""
     if history.get("variables") is not None:
         return bool(specs)
     return not all(is_from_compose(spec["Labels"]) for spec in specs.values())
@@ -133,7 +134,10 @@ def _with_advice(project: compose.Project) -> compose.Project:
 
 
 def override_choice(parsed: ParsedArgs, history: History) -> dict[str, Any] | None:
-    """Return what the files of `-c` say about the default file's override file, if anything."""
+    """Return the override choice that the files of `-c` imply, or None.
+
+    There is a choice only if the first file has a default name, and an override file is known.
+    """
     paths = [os.path.abspath(path) for path in parsed.get_list("compose-file")]
     if not paths or os.path.basename(paths[0]) not in discovery.DEFAULT_FILES:
         return None

@@ -1,4 +1,6 @@
-"""Finds the private files that a service would get along with the project: by its build, or in a folder."""
+"""Finds the private files that a service would get with the project, through its build or a
+mounted folder.
+"""
 
 import os
 import re
@@ -31,7 +33,7 @@ from swarmpy.model.text import decode_text, first_few
 
 MAX_LISTED = 10
 WRITABLE_LEVELS = 3
-"""How deep a writable folder is searched. Below that, a name is more likely that of a user's upload."""
+"""How many levels of a writable folder are searched. Deeper files are more likely to be users' uploads."""
 _PRIVATE = re.compile(r"\.git|.*\.env|\.env\.(?!example|sample|dist|template).*")
 
 
@@ -42,7 +44,9 @@ class Copy(NamedTuple):
     build: Build | None
     paths: list[str]
     unnamed: list[str]
-    """Those that neither the Dockerfile, `.dockerignore` nor a mount of their own asks for."""
+    """The paths that are not asked for by name: by the Dockerfile, `.dockerignore` or a mount of
+    their own.
+    """
 
 
 def find(project: compose.Project, stack: str, services: Sequence[Spec] = ()) -> Iterator[Copy]:
@@ -56,7 +60,8 @@ def find(project: compose.Project, stack: str, services: Sequence[Spec] = ()) ->
             unnamed = [path for path, is_covered in found if not is_covered]
             yield Copy(spec["Name"], None, [path for path, _ in found], unnamed)
     scope = Scope(project.model, stack)
-    with suppress(compose.ComposeError):  # the build reports this error, and those below
+    # The build itself reports these errors, and those that are suppressed below.
+    with suppress(compose.ComposeError):
         for build in (one for one in builds(project.model, stack) if not one.is_remote):
             with suppress(OSError, ValueError):
                 paths, unnamed = _copied(build, files)
@@ -67,8 +72,10 @@ def find(project: compose.Project, stack: str, services: Sequence[Spec] = ()) ->
 
 
 def review(copies: list[Copy], choices: list[dict[str, str]], exposed: Collection[str]) -> list[str]:
-    """Return a warning for each copy that nobody has allowed. Raises CommandError if an `exposed` service
-    has one, since no route hides what a published port serves.
+    """Return a warning for each copy of private files that nobody has allowed.
+
+    Raises CommandError if an `exposed` service has such a copy, since no route hides what a published port
+    serves.
     """
     public = {(one["name"], one["value"]) for one in choices if one["kind"] == PUBLIC_FILE.name}
     copies = [
@@ -107,7 +114,10 @@ def review(copies: list[Copy], choices: list[dict[str, str]], exposed: Collectio
 
 
 def mark(services: list[Spec], copies: list[Copy], kept: Mapping[str, Spec]) -> None:
-    """Label the services for their routes. `kept` has the deployed specs whose images are not built again."""
+    """Label each service with the names of its private files, which its routes then hide.
+
+    `kept` has the deployed specs whose images are not built again. Their names stay in the label.
+    """
     for spec in services:
         names = {name_of(path) for one in copies if one.service == spec["Name"] for path in one.paths}
         names.update(from_labels(kept.get(spec["Name"], {}).get("Labels", {})))
@@ -116,7 +126,10 @@ def mark(services: list[Spec], copies: list[Copy], kept: Mapping[str, Spec]) -> 
 
 
 def _is_private(folder: str, path: str, read: set[str]) -> bool:
-    """Return whether a path in the folder is private, unless it is committed."""
+    """Return whether a path in the folder is private by its name or use.
+
+    The caller exempts committed files.
+    """
     return bool(_PRIVATE.fullmatch(os.path.basename(path))) or os.path.join(folder, path) in read
 
 
@@ -153,7 +166,10 @@ def _walk(folder: str, levels: int) -> Iterator[str]:
 
 
 def _copied(build: Build, read: set[str]) -> tuple[list[str], list[str]]:
-    """Return the private paths that the Dockerfile copies, and those of them that nothing names."""
+    """Return the private paths that the Dockerfile copies, and those among them that it gets only implicitly.
+
+    A path is explicit if a `COPY` or `ADD`, or an exception in `.dockerignore`, names it.
+    """
     sources = {
         os.path.normpath(source.lstrip("/"))
         for one in instructions.parse(read_dockerfile(build))

@@ -147,7 +147,8 @@ def rollback(parsed: ParsedArgs) -> int:
         raise CommandError(f"{escape_control(error.text)}\n{advice}") from None
     steps = [*reply["steps"], *reply["leftovers"]]
     target = reply["target"]
-    if "data" not in reply:  # with its data, any release is as it was
+    # These warnings do not apply to a rollback with data, which restores any release as it was.
+    if "data" not in reply:
         _warn_of_target(target, releases)
     report.print_warnings(None, steps, WarningLog())
     if plan or reply["release"]:
@@ -175,7 +176,10 @@ def rollback(parsed: ParsedArgs) -> int:
 
 
 def _await_rollback(client: Client, name: str, reply: dict[str, Any], parsed: ParsedArgs) -> None:
-    """Wait for a rollback. Its undo works only once it has kept the present data and replaced it."""
+    """Wait for a rollback, and print its undo command.
+
+    That command works only after the rollback has saved the present data and replaced it.
+    """
     undo = reply.get("data", {}).get("undo")
     if parsed.get_bool("detach"):
         if undo:
@@ -191,7 +195,7 @@ def _await_rollback(client: Client, name: str, reply: dict[str, Any], parsed: Pa
 
 
 def undo_of(name: str, release: Release, by_number: str, *volumes: str) -> str:
-    """Return the command that brings back the data which a release has replaced, or "" if it has not."""
+    """Return the command that restores the data that a release has replaced, or "" if it replaced none."""
     if not release.get("has_replaced_data"):
         return ""
     key = release.get("snapshot")
@@ -259,7 +263,8 @@ def already_failing(client: Client, name: str, number: int | None) -> list[str]:
 def check_outcome(client: Client, name: str, number: int | None, *, quiet: bool = False) -> None:
     """Raise CommandError if the release has failed, although the services in its file have succeeded.
 
-    This waits for the verdict on its routes. If it waits for anything else, a warning says what.
+    This waits for the verdict on its routes. If the release still waits for anything else, a warning says for
+    what.
     """
     listed = _read_patiently(client, name) if number else []
     if number and any(item["number"] == number and item.get("checks_routes") for item in listed):

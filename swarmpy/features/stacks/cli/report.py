@@ -15,7 +15,7 @@ from swarmpy.model.warning_keys import about
 
 _ACTION_SYMBOLS = {"create": "+", "update": "~", "remove": "-"}
 _TAKEN_OVER = ("container", "path", "port", "volume")
-"""The kinds of the steps that describe a Compose project, and no object of the stack."""
+"""The kinds of steps that describe a Compose project being taken over, not an object of the stack."""
 Step = dict[str, Any]
 
 
@@ -25,18 +25,21 @@ def location_prefix(stack: compose.Stack | None, item: Step) -> str:
 
 
 def describe_error(stack: compose.Stack, error: ApiError) -> str:
-    """Return the daemon's error about an object, after its location. One about a stack may be a list."""
+    """Return the daemon's error about an object, prefixed with the object's `FILE:LINE`.
+
+    An error about the whole stack may list several problems, so its lines are kept and indented.
+    """
     text = indented(error.text) if error.details["kind"] == "stack" else escape_control(error.text)
     return location_prefix(stack, error.details) + text
 
 
 def indented(message: str) -> str:
-    """Indent a message's further lines, so that none can pose as a message of its own."""
+    """Indent every line after the first, so that none can be mistaken for a separate message."""
     return message.replace("\n", "\n  ")
 
 
 def print_warnings(stack: compose.Stack | None, steps: list[Step], log: WarningLog) -> None:
-    """Print the steps' warnings, which include the differences that remain."""
+    """Print the steps' warnings, including those on how an object still differs from the file."""
     for step in steps:
         for warning in step["warnings"]:
             text = f"{location_prefix(stack, step)}{escape_control(step_report.with_subject(step, warning))}"
@@ -70,7 +73,7 @@ def print_plan(steps: list[Step], *, reveal: bool) -> None:
 
 
 def print_differences(steps: list[Step], *, reveal: bool) -> None:
-    """Print the objects that change, with the names of their fields or else the old and new values."""
+    """Print the objects that change, with the names of the changed fields or, with `reveal`, their values."""
     for step in filter(step_report.is_change, steps):
         restarts = ""
         if (step["kind"], step["action"]) == ("service", "update") and "restarts" in step:

@@ -13,7 +13,10 @@ IMAGE_LABEL = "com.docker.stack.image"
 
 
 def check_same_stack(project: compose.Project, name: str, deployed: Collection[str]) -> None:
-    """Refuse a file if it and the stack each have a service that the other lacks. Raises CommandError."""
+    """Raise CommandError if the file looks like another stack's.
+
+    It does if the file and the deployed stack each have a service that the other lacks.
+    """
     scope = Scope(project.model, name)
     selected = {scope.service_name(key) for key in project.model["services"] if key != project.run}
     unknown = set(deployed) - selected - {f"{name}_{key}" for key in project.inactive_names}
@@ -27,7 +30,7 @@ def check_same_stack(project: compose.Project, name: str, deployed: Collection[s
 
 
 def keep_only(project: compose.Project, name: str, stack: compose.Stack, names: Collection[str]) -> None:
-    """Leave out the other services, from both the project and its specs."""
+    """Remove all services but `names` from the project, and move their specs to `stack.left_out`."""
     scope = Scope(project.model, name)
     services = project.model["services"]
     kept = {key: service for key, service in services.items() if scope.service_name(key) in names}
@@ -39,7 +42,7 @@ def keep_only(project: compose.Project, name: str, stack: compose.Stack, names: 
 def skip_deployed_images(
     project: compose.Project, name: str, stack: compose.Stack, deployed: Mapping[str, dict[str, Any]]
 ) -> bool:
-    """Drop the builds of images that deployed services have, since the daemon takes those versions.
+    """Drop the builds of the images that deployed services already run. The daemon reuses those versions.
 
     Return whether any other image is needed.
     """

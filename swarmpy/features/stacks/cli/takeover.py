@@ -25,13 +25,16 @@ _PROGRESS = {
 
 
 def path(parsed: ParsedArgs) -> str:
-    """Return the path below which the command checks and deploys its stack."""
+    """Return the API path below which the command checks and deploys its stack."""
     stack = f"/swarmpy/v1/stacks/{parsed.args[0]}"
     return f"{stack}/take-over" if parsed.get_bool("take-over") else stack
 
 
 def follow(client: Client, name: str, until: Container[str] = _ENDED, shown: str = "") -> Json:
-    """Print each phase after `shown`, and what holds it up. Return the take-over once it is in `until`."""
+    """Print each phase after `shown`, and what delays it.
+
+    Return the take-over once its phase is in `until`.
+    """
     error = ""
     try:
         while True:
@@ -96,7 +99,7 @@ def _ways_out(name: str, found: Json) -> list[str]:
 
 
 def print_return(name: str, found: Json) -> None:
-    """Say on which data the old containers run. Raises CommandError if some do not."""
+    """Print which data Compose's containers run on again. Raises CommandError if some of them do not run."""
     if not found["has_stopped"]:
         echo("Compose's containers were not stopped")
         return

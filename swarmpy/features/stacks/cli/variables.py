@@ -1,4 +1,4 @@
-"""The refusal of a deployment that would take a variable from a service, or start one without a password."""
+"""Refuses a deployment that would take a variable from a service, or start a service without a password."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 
@@ -37,7 +37,9 @@ def missing(
 
 
 def other_warnings(warnings: Iterable[str], names: Iterable[str]) -> list[str]:
-    """Leave out the warnings that say one of these variables is empty, which the refusal contradicts."""
+    """Drop the warnings that one of these variables will be empty, since the deployment is
+    refused for them.
+    """
     endings = tuple(map(unset_warning, names))
     return [warning for warning in warnings if not warning.endswith(endings)]
 

@@ -1,7 +1,7 @@
-"""The checks of a deployer's stack around its plan.
+"""Checks a deployer's stack before and after it is planned.
 
-Planning asks the nodes about bind sources and compares the content of secrets. Neither may happen for what
-the stack has no right to. The plan's commands are then checked like any others.
+Planning asks the nodes about bind sources and compares the content of secrets. Neither may happen for a path
+or a secret that the stack has no right to use. The plan's commands are then checked like any others.
 """
 
 import posixpath
@@ -46,7 +46,7 @@ def prepare(
     obstacles: Obstacles | None = None,
     built: Collection[str] = (),
 ) -> Stack:
-    """Return the stack with the project's files as configs where it may not bind them.
+    """Return the stack as a deployer may run it: project files that it may not bind-mount become configs.
 
     Raises one StackError for all that is missing, including the `obstacles` that the caller has found.
     `built` has the names of the images that the deployment is going to push.
@@ -66,7 +66,7 @@ def prepare(
     for repository in map(repository_of, built):
         if not owner.may_push(repository):
             obstacles.add_needs("stack", stack.name, [commands.push_need(stack.name, repository)])
-            declared.add(Grant("image", repository))  # which that grant includes
+            declared.add(Grant("image", repository))  # the grant to push includes using the image
     services = [service_view(text) for text, _ in stack.services]
     is_routed = has_routes(state) or any(service.routes for service in services)
     absent: set[Grant] = set()
@@ -106,7 +106,10 @@ def _skip_refused_mounts(owner: Owner, stack: Stack) -> Stack:
 
 
 def _check_objects(state: ClusterState, user: User, stack: Stack, obstacles: Obstacles) -> set[Grant]:
-    """Check the stack's networks, secrets and configs. Return them as grants, which no service needs."""
+    """Check the stack's networks, secrets and configs.
+
+    Return them as grants that count as given, since a service needs no grant for its stack's own objects.
+    """
     declared: list[tuple[str, NetworkSpec | FileSpec]] = [
         ("network", network_view(one)) for one in stack.networks
     ]
@@ -122,7 +125,10 @@ def _check_objects(state: ClusterState, user: User, stack: Stack, obstacles: Obs
 def _with_proxy_ports(
     state: ClusterState, service: ServiceSpec, needs: list[fields.Need]
 ) -> Iterator[fields.Need]:
-    """Advise no grant for a port of the routes. For a routed service, `check_own_ports` explains that."""
+    """Yield the needs, without advising a grant for a port that the routes' proxy uses.
+
+    For a service that has routes, `check_own_ports` explains the conflict instead.
+    """
     settings = cluster_settings(state)
     taken = (str(settings.http_port), str(settings.https_port))
     for need in needs:
@@ -150,7 +156,9 @@ def _with_bind_advice(
 
 
 def _about_project_paths(stack: Stack, mounts: Iterable[Mount]) -> str:
-    """Return advice if a refused mount is in the client's project. A grant would not bring it to a node."""
+    """Return advice if a refused mount is in the client's project, since a grant would not copy
+    it to a node.
+    """
     paths = (stack.binds[mount.source].project_path for mount in mounts if mount.source in stack.binds)
     if not (path := next(filter(None, paths), "")):
         return ""
@@ -185,7 +193,7 @@ def checked_plan(state: ClusterState, stack: Stack, plan: Callable[[Stack], list
                 obstacles.add_needs("service", name, (need._replace(preface=_FROM_ADMIN) for need in needs))
             obstacles.check()
         raise
-    for step in steps:  # creating a directory on a node is no command, so admission has not seen it
+    for step in steps:  # Creating a directory on a node is not a command, so admission has not checked it.
         needed = Grant("bind", posixpath.normpath("/" + step.name.lstrip("/")))
         if step.kind == "directory" and not owner.has_grant(needed):
             obstacles.add_needs(step.kind, step.name, [fields.Need("creating it", needed)])
@@ -196,9 +204,10 @@ def checked_plan(state: ClusterState, stack: Stack, plan: Callable[[Stack], list
 def _refused_changes(
     owner: Owner, stack: Stack, plan: Callable[[Stack], list[Step]], error: StackError
 ) -> Iterator[tuple[str, list[fields.Need]]]:
-    """Yield the services that may not change because of what an admin has given them, with those needs.
+    """Yield the services that the deployer may not change because an admin has given them privileges.
 
-    Planning stops at the first, so it is repeated without each one.
+    Each comes with the grants that it needs. Planning stops at the first such service, so it is repeated
+    without that service to find the next.
     """
     remaining = {service_view(text).name: (text, auth) for text, auth in stack.services}
     for _ in range(MAX_REPLANS):

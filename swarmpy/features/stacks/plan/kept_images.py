@@ -1,7 +1,7 @@
 """The services that keep their image's digest through a deployment, although its tag may have moved.
 
-Another image restarts a database. It may change the collations that its indexes depend on, or be a major
-version that cannot read its data.
+A new image restarts a database. It may also change the collations that the database's indexes depend on, or
+be a major version that cannot read its data.
 """
 
 import dataclasses
@@ -25,8 +25,10 @@ _IMAGE_LABEL = "com.docker.stack.image"
 
 
 def last_image(state: ClusterState, name: str, old: Service | None, reference: str) -> str:
-    """Return the service's image if that has a digest that a registry gave for the tag that a file names, or
-    else "". `old` is None if the service does not exist. Its data may have stayed from an earlier deployment.
+    """Return the service's last image, if it has a registry's digest for the tag `reference`, or else "".
+
+    `old` is None if the service does not exist. Its data may remain from an earlier deployment, and the image
+    that last ran on that data is then used.
     """
     if "@" in reference or (old and pushed_id(old.view.task_template.container)):
         return ""
@@ -43,8 +45,10 @@ def reason(state: ClusterState, old: Service | None, spec: ServiceSpec, keys: Op
 
 
 def _is_database(state: ClusterState, spec: ServiceSpec, keys: OptionalKeys) -> bool:
-    """A database is known by its image's name, or by where it writes its data. A site may have such a mount
-    too, and so may a sidecar of a database.
+    """Return whether the service is a database, by its image's name or by where it writes its data.
+
+    A site may have such a mount too, and so may a database's sidecar. A service with routes therefore does
+    not count, and neither does a mount that is inherited, or shared with a known database image.
     """
     if _has_database_image(spec):
         return True
@@ -80,12 +84,15 @@ def data_of(state: ClusterState, service: Service) -> Iterator[tuple[Task, data.
 
 
 def note(why: str, name: str, remedy: str) -> str:
-    """Return what to say of a service that keeps its digest while the tag `name` has another."""
+    """Return the note for a service that keeps its digest although the tag `name` now has another digest."""
     return f"keeps its image, because {why}. {name} now has a newer one; to take it, {remedy}"
 
 
 def applied(state: ClusterState, stack: Stack) -> Stack:
-    """Return the stack with the digests that stay. The client of `stack deploy` has resolved each tag."""
+    """Return the stack with the earlier digest in each service that keeps its image.
+
+    The client of `stack deploy` has already resolved each tag to its newest digest.
+    """
     deployed = {service.name: service.requested for service in owned(state, SERVICE, stack.name)}
     services = []
     remarks = dict(stack.remarks)
@@ -110,7 +117,7 @@ def applied(state: ClusterState, stack: Stack) -> Stack:
 
 
 def _pulled_tag(state: ClusterState, spec: ServiceSpec) -> str:
-    """Return the image as the file names it. Return "" if it is built or pushed, which always applies."""
+    """Return the image as the file names it, or "" for a built or pushed image, which is always deployed."""
     image = spec.task_template.container.image
     in_file = spec.labels.get(_IMAGE_LABEL, image)
     if BUILT_LABEL in spec.labels or images.find(state, image):

@@ -1,4 +1,7 @@
-"""All that keeps a stack from being deployed, collected so that one try reports it with one `grant add`."""
+"""Collects all that keeps a stack from being deployed.
+
+One attempt then reports every obstacle, with a single `grant add` command for the missing grants.
+"""
 
 from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -22,20 +25,25 @@ class Obstacles:
         self.locations = locations
         self._errors: list[StackError] = []
         self._needs: dict[tuple[str, str, Need], None] = {}
-        """An ordered set of needs, each after the kind and name of its object."""
+        """An ordered set of the needs, each as (kind of object, name of object, need)."""
         self.has_stand_ins = False
-        """Whether the specs have stand-ins for missing variables. What depends on those is not reported."""
+        """Whether the specs have placeholders for missing variables.
+
+        Obstacles that depend on a placeholder are not reported.
+        """
         self.local_networks: Mapping[str, set[str]] = {}
-        """By the name of a new network, the IDs of the nodes whose Engines have another of that name."""
+        """By the name of a new network, the IDs of the nodes whose Engines already have a network of that
+        name.
+        """
         self.label_routed: Container[str] = ()
         """The services whose routes come from labels for other proxies."""
         self.question: tuple[str, ...] = ()
         """The lines of a choice that the owner must make. The other obstacles assume its first answer."""
         self.hint = ""
-        """A line for a list of obstacles, about a way to avoid several."""
+        """A line to add to a list of obstacles, about one change that avoids several of them."""
 
     def add_error(self, kind: str, name: str, error: ClusterError) -> None:
-        """Note what no grant would help with."""
+        """Record an error that no grant would resolve."""
         if f"{kind}/{name}" in self.locations:
             error = type(error)(compose_terms.reworded(error.message))
         if self._is_known(f"{name} {error.message}"):
@@ -79,7 +87,7 @@ class Obstacles:
 
     @contextmanager
     def about(self, kind: str, name: str) -> Iterator[None]:
-        """Note an error that ends the block, and go on after it."""
+        """Record a ClusterError from the block as an obstacle of this object, and go on after the block."""
         try:
             yield
         except ClusterError as error:
@@ -106,7 +114,9 @@ class Obstacles:
         return specs.grant_command(self._stack, needs)
 
     def _listed(self, needs: list[Need]) -> Iterator[tuple[str, str, Need]]:
-        """Yield one user of each grant. Where the grant is no remedy, each user has to change."""
+        """Yield one object for each needed grant, or every object if a grant would not help and each must
+        change.
+        """
         for need in needs:
             users = [one for one in self._needs if one[2].grant == need.grant]
             yield from users if need.objection else users[:1]

@@ -72,7 +72,7 @@ def remember(now: int, state: ClusterState, _command: c.AnyCommand, admitted: Ad
 
 
 def unconfirmed(state: ClusterState, service: Service) -> list[str]:
-    """Return the variables whose value is not the one that the service's data was created with."""
+    """Return the password variables whose value differs from the one that the database was created with."""
     known = service.initial_passwords
     if known is None:
         return []
@@ -82,7 +82,7 @@ def unconfirmed(state: ClusterState, service: Service) -> list[str]:
 
 
 def risks(facts: Facts) -> Iterator[Problem]:
-    """Yield a risk for each service with such a variable."""
+    """Yield a risk for each service with a changed password that nobody has confirmed."""
     for service in facts.state.services:
         if names := ", ".join(unconfirmed(facts.state, service)):
             yield of_service(

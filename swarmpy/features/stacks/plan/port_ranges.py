@@ -23,9 +23,10 @@ def _range_of(port: Port, keys: OptionalKeys) -> PortRange | None:
 
 
 def with_free_ports(state: ClusterState, stack: Stack) -> Stack:
-    """Return the stack with each such port as it is published now, or else the first free one of its range.
+    """Return the stack with one published port chosen for each range.
 
-    Where none is free, the spec keeps its port, and admission names the service that has it.
+    A service keeps the port that it publishes now, and otherwise gets the first free port of the range. If
+    none is free, the spec keeps its port, and admission names the service that has it.
     """
     if not any(keys.port_ranges for keys in stack.optional.values()):
         return stack

@@ -26,7 +26,7 @@ type PrivatePorts = Sequence[tuple[ServiceSpec, Port]]
 
 
 def is_approved(owner: Owner, service: str, port: Port) -> bool:
-    """Return whether a port is granted to the stack, or open now."""
+    """Return whether the stack has a grant for the port, or already publishes it to everyone."""
     deployed = (spec for one in owner.own_services for spec in specs_of(one))
     ports = ((spec, one) for spec in deployed for one in spec.ports)
     open_now = (_identity(spec.name, one) for spec, one in ports if not is_local(owner.state, spec, one))
@@ -34,7 +34,7 @@ def is_approved(owner: Owner, service: str, port: Port) -> bool:
 
 
 def _identity(service: str, port: Port) -> tuple[str, int, str]:
-    """A fixed port stays the same one if another service takes it over."""
+    """Return a key for a port. A fixed port has the same key whichever service publishes it."""
     protocol = port.protocol.lower() or "tcp"
     if port.published_port:
         return "", port.published_port, protocol
@@ -49,9 +49,10 @@ def has_had_route(owner: Owner) -> bool:
 
 
 def private_ports(owner: Owner, specs: Sequence[ServiceSpec]) -> PrivatePorts:
-    """Return the ports of a stack that has no other way in, if each is left out as a database's.
+    """Return the stack's ports if all are left out as database ports, and the stack has no other entry point.
 
-    A network that is not the stack's own may be a way in, as for a proxy in another stack.
+    A route is such an entry point. A network that is not the stack's own may be one too, as for a proxy in
+    another stack.
     """
     ports = [(spec, port) for spec in specs for port in spec.ports]
     networks = {one.target for spec in specs for one in spec.task_template.networks} - {"none"}
@@ -64,7 +65,10 @@ def private_ports(owner: Owner, specs: Sequence[ServiceSpec]) -> PrivatePorts:
 
 
 def was_deployed(owner: Owner) -> bool:
-    """Return whether the stack has more than what `swarmpy run` adds, which has no ports or routes."""
+    """Return whether the stack was deployed, as opposed to having only what `swarmpy run` adds.
+
+    What `swarmpy run` adds has no ports or routes.
+    """
     releases = history.releases_of(owner.state, owner.stack)
     is_complete = bool(releases) and releases[0].number == history.first_number(owner.state, owner.stack)
     if is_complete and all(one.source == "api" for one in releases):
@@ -73,7 +77,7 @@ def was_deployed(owner: Owner) -> bool:
 
 
 def check_way_in(owner: Owner, ports: PrivatePorts, obstacles: Obstacles) -> None:
-    """Stop a new stack that would lose these `private_ports`, until its owner has chosen."""
+    """Refuse a new stack that would lose all its `private_ports`, until its owner has chosen what to do."""
     state = owner.state
     is_settled = was_deployed(owner) or owner.stack in state.clones or not gate_is_open(state)
     if not ports or is_settled or is_chosen(state, CLOSED_PORTS, owner.stack):
@@ -92,8 +96,8 @@ def check_way_in(owner: Owner, ports: PrivatePorts, obstacles: Obstacles) -> Non
 def without_private(state: ClusterState, stack: Stack) -> Stack:
     """Return the stack of a `stack deploy` without the new ports that would expose something private.
 
-    Without a route, ports are the only way in, so only those of databases are left out. After `--route`,
-    all are, as for a commit. Removing the last route opens no port.
+    In a stack without a route, ports are the only way in, so only the ports of databases are left out. After
+    `--route`, all new ports are left out, as for a commit. Removing the last route opens no port.
     """
     owner = Owner(state, stack.name)
     closes_all = stack.settings is not None and stack.settings.closes_ports
@@ -120,7 +124,7 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
                 warnings.append(
                     f"port {port.published_port} is not published, as the routes answer there now"
                 )
-            elif is_left_out and is_replaced:  # the route serves the same, so nothing needs doing
+            elif is_left_out and is_replaced:  # no warning: the route serves the same port
                 del spec["EndpointSpec"]["Ports"][index]
                 if _is_news(state, view.name, port):
                     notes.append(f"its route replaces port {port.published_port or port.target_port}")
@@ -140,9 +144,10 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
 
 
 def keep_local(state: ClusterState, stack: str, spec: ServiceSpec) -> tuple[list[Choice], list[str]]:
-    """Return the choices that restrict the new ports of a known database in Docker's file, and warnings.
+    """Return the choices that keep a known database's new ports local to the nodes, and warnings.
 
-    Docker's CLI drops the address from `127.0.0.1:5432:5432`, and its users expect the spec that they sent.
+    This is for stacks that Docker's CLI deploys. That CLI drops the address from `127.0.0.1:5432:5432`. The
+    spec is not changed, because its users expect to read back the spec that they sent.
     """
     database = databases.of_known_image(repository_of(spec.task_template.container.image))
     if not (database and gate_is_open(state)):
@@ -165,7 +170,10 @@ def keep_local(state: ClusterState, stack: str, spec: ServiceSpec) -> tuple[list
 
 
 def _is_routed(view: ServiceSpec, port: Port) -> bool:
-    """Return whether a route leads to the port's target. One that names no port takes the only one."""
+    """Return whether a route leads to the port's target.
+
+    A route without a port uses the service's only port.
+    """
     routed = {route.port for route in view.routes if route.needs_tasks}
     is_default = 0 in routed and len(view.ports) == 1 and port.target_port not in NOT_HTTP
     return port.protocol.lower() in ("", "tcp") and (port.target_port in routed or is_default)

@@ -1,4 +1,4 @@
-"""The Compose project that runs in a new stack's place, and what a deployment does about it."""
+"""A Compose project that runs under a new stack's name, and what a deployment does about it."""
 
 from collections.abc import Mapping
 
@@ -22,7 +22,7 @@ def project_nodes(state: ClusterState, stack: str) -> list[Node]:
 
 
 class Predecessor:
-    """Lets no stack start beside such a project. The subclass in features/takeover replaces it instead."""
+    """Refuses a stack while such a project runs. The subclass in features/takeover replaces the project."""
 
     node_id = ""
     """The node of the project that is replaced, if one is."""
@@ -30,7 +30,10 @@ class Predecessor:
     """The names of the Engine's networks that will have been removed when the stack starts."""
 
     def check(self, state: ClusterState, stack: str) -> None:
-        """Raise StackError if the project is in the way. This precedes all other checks, which it affects."""
+        """Raise StackError if the project prevents the deployment.
+
+        This runs before all other checks, because the project affects their results.
+        """
         for node in project_nodes(state, stack):
             message = (
                 f"the Compose project {stack.lower()} runs on node {node.hostname}. To move it into the "

@@ -1,6 +1,6 @@
 """What a stack lacks in the cluster, and where it clashes with what runs on the nodes.
 
-The planner stops at the first of these. Here all are found at once, before anything is built.
+The planner stops at the first such obstacle. This module finds all of them at once, before anything is built.
 """
 
 from collections.abc import Iterator, Mapping
@@ -29,7 +29,8 @@ def find(state: ClusterState, stack: Stack, obstacles: Obstacles) -> None:
     A deployer must not learn what a node has at a path or port that it has no grant for.
     """
     views = [service_view(text) for text, _ in stack.services]
-    if stack.user is None:  # `access.prepare` names what a deployer may know of
+    # For a deployer, `access.prepare` reports only the absent objects that it may know of.
+    if stack.user is None:
         _find_absent(state, stack, views, obstacles)
     for view in views:
         if not obstacles.lacks_grant(view.name, _DATA_KINDS) and (error := first_use_error(state, view)):
@@ -45,7 +46,7 @@ def find(state: ClusterState, stack: Stack, obstacles: Obstacles) -> None:
 
 
 def _find_absent(state: ClusterState, stack: Stack, views: list[ServiceSpec], obstacles: Obstacles) -> None:
-    """Name each external network, secret and config that does not exist, once."""
+    """Report each external network, secret and config that does not exist, only once."""
     known = {("network", network_view(text).name) for text in stack.networks}
     known.update((kind, file_view(text).name) for kind, text, _ in stack.files)
     for view in views:

@@ -1,8 +1,9 @@
 """Whether a stack's files are read as by Compose, or partly as by `docker stack deploy`.
 
-A stack that begins without data gets Compose's reading, which is recorded. Any other keeps Docker's until an
-operator ends that, because its data may depend on a value, as on a database's password or a volume's name.
-In such a stack, `swarmpy.compose.reading` finds the services that have no need of it.
+A stack that begins without data gets Compose's reading, which is recorded. Any other stack keeps Docker's
+reading until an operator ends that, because its data may depend on a value, such as a database's password or
+a volume's name. In such a stack, `swarmpy.compose.reading` finds the services that do not need Docker's
+reading.
 """
 
 from swarmpy.model import commands as c
@@ -29,8 +30,10 @@ def _is_new(state: ClusterState, stack: str) -> bool:
 
 
 def of_stack(state: ClusterState, stack: str) -> str:
-    """Return the reading of the stack's variables: "compose" or "docker", or "new" if only the volumes in
-    its file could still decide.
+    """Return how the stack's variables are read: "compose", "docker" or "new".
+
+    "new" means that the cluster knows of no data, so that only the volumes in the stack's file can still
+    decide.
     """
     if stack in state.compose_readings:
         return "compose"
@@ -38,7 +41,10 @@ def of_stack(state: ClusterState, stack: str) -> str:
 
 
 def keeps(state: ClusterState, stack: str) -> Keeps:
-    """Return what else has Docker's reading. The previous release could not record that anything has not."""
+    """Return which parts of the stack, other than its variables, keep Docker's reading.
+
+    Until all nodes are upgraded, that is everything, because the previous release could record nothing else.
+    """
     if not levels.gate_is_open(state):
         return "everything"
     record = state.compose_readings.get(stack)
@@ -48,7 +54,8 @@ def keeps(state: ClusterState, stack: str) -> Keeps:
 def inherited(state: ClusterState, follow: Follow) -> frozenset[str]:
     """Return a preview's names for the services that have Docker's reading in production.
 
-    A branch gets no values of production to compare with, so such a service begins with all of that reading.
+    A branch does not get production's values to compare with, so such a service begins with Docker's reading
+    of all its keys.
     """
     services = owned(state, SERVICE, follow.parent) if follow.parent else ()
     kept = (one.name for one in services if may_have_docker_reading(one.requested.view.labels))

@@ -1,6 +1,7 @@
 """What `swarmpy run` adds to a stack: its service, without replicas, and the dependencies that are missing.
 
-They take the way of any deployment, so their mounts, files and grants are decided as they would be in one.
+They go through the ordinary deployment code, so their mounts, files and grants are decided as in a
+deployment.
 """
 
 from collections.abc import Collection
@@ -32,17 +33,18 @@ _KEPT_LABELS = (
     "io.swarmpy.replicated-volumes",
     dependencies.OPTIONAL_LABEL,
 )
-"""The other service labels are for replicas, such as routes and schedules."""
+"""The service labels that a run keeps. The others, such as routes and schedules, are only for replicas."""
 
 
 def narrowed(
     state: ClusterState, stack: Stack, name: str, needed: Collection[str], local_node: str = ""
 ) -> Stack:
-    """Return the stack with only the service `name`, as a temporary one, the `needed` services that are not
-    deployed, and what those use. Raises StackError.
+    """Return the stack reduced to what a run of the service `name` needs. Raises StackError.
 
-    None has ports or routes, because only a deployment of the whole stack can tell which are safe to open.
-    `local_node` is the ID of the manager that the client is connected to.
+    That is the service itself, as a temporary service, the `needed` services that are not deployed, and the
+    networks and files that they use. No service has ports or routes, because only a deployment of the whole
+    stack can tell which are safe to open. `local_node` is the ID of the manager that the client is connected
+    to.
     """
     if (clone := state.clones.get(stack.name)) is not None:
         stack = adapt.adapt(state, clone, stack, stored.of(state, stack.name))
@@ -86,12 +88,16 @@ def is_deployed(state: ClusterState, name: str) -> bool:
 
 
 def _make_temporary(state: ClusterState, spec: dict[str, Any]) -> None:
-    """Keep the service's conditions, so that it is held until they are met, as any new service is."""
+    """Turn the spec into a temporary service without replicas.
+
+    It keeps its dependencies' conditions, so that it is held until they are met, like any new service.
+    """
     labels = {key: value for key, value in spec.get("Labels", {}).items() if key in _KEPT_LABELS}
     conditions = {}
     for name, condition in dependencies.from_labels(spec.get("Labels", {})).items():
         other = state.service_named(name)
-        if other is None or not mismatch(other.requested.view, condition):  # one that is deployed as no job
+        # Drop a condition that the deployed service cannot meet, such as completion if it is not a job.
+        if other is None or not mismatch(other.requested.view, condition):
             conditions[name] = condition
     if conditions:
         labels[dependencies.LABEL] = dependencies.to_label(conditions)
@@ -99,14 +105,15 @@ def _make_temporary(state: ClusterState, spec: dict[str, Any]) -> None:
 
 
 def _constrain_like_users(state: ClusterState, stack: Stack, spec: dict[str, Any], local_node: str) -> None:
-    """Have a run create its volumes on a node where the file's other services can use them later.
+    """Constrain a run so that it creates its volumes on a node where the file's other services can use them.
 
-    One that writes to the project's folder is going to be pinned to the client's manager.
+    A service that writes to the project's folder will be pinned to the client's manager, so the run goes
+    there too.
     """
     own = service_view(compact_json(spec))
     names = _volume_names(own)
     if any(not one.read_only for one in checked_mounts(own)) or any(map(state.volumes_named, names)):
-        return  # its data decides
+        return  # its existing data decides its node
     wanted = list(own.task_template.placement.constraints)
     views = (service_view(text) for text, _ in stack.services)
     for other in (view for view in views if view.name != own.name and names & _volume_names(view)):
@@ -135,7 +142,10 @@ def _keys_for_run(keys: OptionalKeys, needed: Collection[str]) -> OptionalKeys:
 
 
 def with_same_image(state: ClusterState, stack: str, spec: dict[str, Any]) -> Service | None:
-    """Return a deployed service whose file names the spec's image. The run takes its version."""
+    """Return a deployed service whose file names the spec's image.
+
+    The run uses that service's version of it.
+    """
     image = spec.get("Labels", {}).get(_IMAGE_LABEL, "")
     deployed = (one for one in owned(state, SERVICE, stack) if not one.view.is_temporary)
     return next((one for one in deployed if one.view.labels.get(_IMAGE_LABEL) == image), None)

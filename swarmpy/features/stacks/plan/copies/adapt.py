@@ -1,6 +1,6 @@
 """Adapts a stack's specs to the limits of a clone (limits.py), so that production's files deploy to it.
 
-It changes nothing in specs that it has made, because a rollback passes here too.
+Adapting a spec a second time changes nothing, because the specs of a rollback pass through here too.
 """
 
 import dataclasses
@@ -52,7 +52,10 @@ def adapt(state: ClusterState, clone: Clone, stack: Stack, settings: StackSettin
 
 
 def job_hash(container: ContainerSpec) -> str:
-    """Return what tells the versions of a job apart. A built image has another name in each stack."""
+    """Return a hash that identifies a job's version, from its image, command and arguments.
+
+    Only the digest of a pinned image counts, because a built image has a different name in each stack.
+    """
     words = (container.image.rpartition("@")[2], *container.command, "", *container.args)
     return hashlib.sha256("\0".join(words).encode(errors="replace")).hexdigest()[:16]
 
@@ -117,7 +120,9 @@ class _Adaptation:
         return kind, compact_json(self._as_own(text)), data
 
     def _own_network(self, text: str) -> str:
-        """Make it an overlay with addresses of its own."""
+        """Return a network's spec for the clone: an overlay network with the clone's name and its own
+        subnets.
+        """
         spec = self._as_own(text)
         references.drop_subnets(spec)
         (spec.get("Options") or {}).pop(VNI_OPTION, None)
@@ -151,7 +156,10 @@ class _Adaptation:
                 raise StackError("service", view.name, FailedPrecondition(message))
 
     def _join_own_networks(self, spec: Json) -> Iterator[str]:
-        """An outside network becomes one of the clone's own, where its services still find each other."""
+        """Attach the service to the clone's own networks, and yield a note on each outside network replaced.
+
+        The clone's services still find each other on the replacement.
+        """
         template = spec["TaskTemplate"]
         legacy = spec.pop("Networks", None)
         joined: dict[str, Json] = {}
@@ -159,7 +167,7 @@ class _Adaptation:
             target = attachment.get("Target", "")
             name = self._state.networks[target].name if target in self._state.networks else target
             own = name
-            if name not in ("host", "none"):  # `limits` refuses the first
+            if name not in ("host", "none"):  # `limits` refuses the host network
                 own = self._own("default" if name == "bridge" else name)
             if own != name:
                 self._networks.setdefault(own, self._own_network(compact_json({"Name": own})))
@@ -199,7 +207,7 @@ class _Adaptation:
             yield f"a clone's logs stay on the nodes: the log driver {driver.name} is left out"
 
     def _use_own_files(self, container: Json) -> None:
-        """Refer to the clone's copy of each secret and config that it has one of."""
+        """Point each secret and config reference at the clone's copy, if the clone has one."""
         declared = {(kind, file_view(text).name) for kind, text, _ in self._files}
         for kind in ("secret", "config"):
             prefix = kind.title()

@@ -1,6 +1,6 @@
-"""What a clone may be. Admission applies `enforce` to every command, whichever client or release sent it.
+"""The limits of a clone. Admission applies `enforce` to every command, whichever client or release sent it.
 
-A deployment first adapts its files to these limits (adapt.py), so it is mostly changes by hand that fail.
+A deployment first adapts its files to these limits (adapt.py), so mostly manual changes are refused here.
 """
 
 import posixpath
@@ -32,7 +32,7 @@ _ESCAPING_CAPABILITIES = frozenset(
     {"ALL", "BPF", "DAC_READ_SEARCH", "NET_ADMIN", "SYS_ADMIN", "SYS_BOOT", "SYS_MODULE", "SYS_RAWIO"}
 )
 _PRIORITIES = ("OomScoreAdj", "[io.swarmpy.cpu-shares]")
-"""The fields that need the grant `privileged` only because they put a task before its neighbours."""
+"""The fields that need the grant `privileged` only because they give a task priority over other tasks."""
 _HARMLESS_TREES = ("/etc/ssl", "/usr/share")
 """The parts of a node's system that have neither a socket nor any stack's data."""
 
@@ -62,7 +62,10 @@ def _check_service(state: ClusterState, service: Service) -> None:
 
 
 def _check_file(state: ClusterState, file: StoredFile) -> None:
-    """Docker's CLI relabels a secret or config that has the same `name` in two stacks."""
+    """Refuse to move an existing secret or config into a clone's stack.
+
+    Docker's CLI does that when it relabels a secret or config that has the same `name` in two stacks.
+    """
     old = state.secrets.get(file.id) or state.configs.get(file.id)
     if old is not None and stack_of(old) != stack_of(file) and stack_of(file) in state.clones:
         raise FailedPrecondition(
@@ -100,7 +103,11 @@ def violations(state: ClusterState, clone: Clone, spec: ServiceSpec) -> Iterator
 
 
 def _powers(spec: ServiceSpec) -> Iterator[str]:
-    """What makes a deployer root on the nodes is refused here too, and so is a field that has no rule yet."""
+    """Yield the settings that could give a service control of its node.
+
+    These are the settings that would make a deployer root on the nodes, and any field that has no access
+    rule.
+    """
     container = spec.task_template.container
     advice = "leave the service out with `profiles`, or remove that setting"
     if any(map(is_docker_socket, container.mounts)):
@@ -125,7 +132,7 @@ def written_paths(specs: Iterable[ServiceSpec]) -> set[str]:
 
 
 def source_specs(state: ClusterState, clone: Clone) -> list[ServiceSpec]:
-    """Return what the source runs, or is about to."""
+    """Return the specs that the clone's source stack runs, or is about to run."""
     return [spec for service in Owner(state, clone.source).own_services for spec in specs_of(service)]
 
 
@@ -152,7 +159,10 @@ def _mounts(state: ClusterState, clone: Clone, spec: ServiceSpec) -> Iterator[st
 
 
 def _is_of_node(mount: Mount) -> bool:
-    """A socket takes connections through a read-only mount too."""
+    """Return whether a bind mount could expose the node's sockets or system data.
+
+    Even a read-only mount does, because a socket accepts connections through it.
+    """
     path = posixpath.normpath("/" + mount.source.lstrip("/"))
     if path in SYSTEM_FILES or any(path == tree or below(path, tree) for tree in _HARMLESS_TREES):
         return False

@@ -1,7 +1,7 @@
-"""Gives a clone volumes of its own, in place of all that its source's specs or files would share.
+"""Gives a clone its own volumes, in place of every mount that it would share with its source.
 
-A name must come out the same from the source's specs and from its Compose file, or a deployment would leave
-the copied data.
+A volume must get the same name from the source's specs as from its Compose file. Otherwise a deployment would
+stop using the copied data.
 """
 
 import posixpath
@@ -25,7 +25,7 @@ from swarmpy.state.cluster_state import ClusterState
 MAX_NAME = 63
 """The longest name of a network. A secret's or config's may have one more character."""
 _FOLDER_KINDS = ("bind.", "path.")
-"""What follows the stack's name in a volume that stands for a folder: of a node, or of a repository."""
+"""The name prefixes, after the stack's name, of volumes that replace a node's folder or a repository's."""
 
 
 def own_name(clone: Clone, name: str, limit: int = 0) -> str:
@@ -45,14 +45,14 @@ def _checksum(text: str) -> str:
 
 
 class OwnVolumes:
-    """Decides for all of a deployment's services together, because they must agree on each folder."""
+    """Chooses the clone's volumes for all services together, because they must agree on each folder."""
 
     def __init__(self, state: ClusterState, clone: Clone, specs: Iterable[ServiceSpec]) -> None:
         self._clone = clone
         specs = list(specs)
         self._written = limits.written_paths([*specs, *limits.source_specs(state, clone)])
         self._known: dict[str, str] = {}
-        """By source in the files, the volume that the clone has for it."""
+        """By a mount's source in the files, the clone's volume that replaces it."""
         for spec in specs:
             for mount in spec.task_template.container.mounts:
                 if path := storage.bound_path(requested_volume(mount).options):
@@ -60,7 +60,10 @@ class OwnVolumes:
             self._known |= self._in_use(state, spec)
 
     def _in_use(self, state: ClusterState, spec: ServiceSpec) -> Iterator[tuple[str, str]]:
-        """A project's folder keeps its volume when it is deployed from elsewhere, or from a repository."""
+        """Yield each folder of the spec with the volume that the deployed service already has at its target.
+
+        A project's folder thus keeps its volume when it is deployed from another path, or from a repository.
+        """
         service = state.service_named(spec.name)
         deployed = service.requested.view.task_template.container.mounts if service else ()
         volumes = {one.target: one.source for one in deployed if self._is_folder(one.source)}
@@ -96,7 +99,10 @@ class OwnVolumes:
         self._rename_in_project(container)
 
     def _replace_bind(self, mount: Mount, raw: Json) -> None:
-        """What is left of a bind mount is read-only, and `limits` decides whether it may stay."""
+        """Replace a bind mount of data with one of the clone's volumes.
+
+        Any other bind mount is made read-only, and `limits` decides whether it may stay.
+        """
         path = posixpath.normpath(mount.source)
         outer = max((other for other in self._written if below(path, other)), key=len, default="")
         is_folder = mount.may_store_data or path in self._written

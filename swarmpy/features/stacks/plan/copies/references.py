@@ -40,7 +40,7 @@ def replace_in(text: str, hosts: Mapping[str, str]) -> str:
 def replace_hosts(container: Json, hosts: Mapping[str, str]) -> None:
     """Put the copy's hosts into a container's environment, command and health check.
 
-    A copy's page must call its own API, and its server must accept its own Host.
+    The copy's pages must call the copy's API, and its server must accept the copy's Host header.
     """
     lists = [container.get(key) or [] for key in ("Env", "Command", "Args")]
     lists.append((container.get("Healthcheck") or {}).get("Test") or [])
@@ -54,7 +54,7 @@ def original_name(original: str, copy: str, spec: Json) -> str:
 
 
 def take_original_name(original: str, copy: str, spec: Json) -> None:
-    """Make a full name such as shop_db mean this service, on the copy's own networks."""
+    """Add the service's original full name, such as shop_db, as an alias on the copy's own networks."""
     name = original_name(original, copy, spec)
     for network in spec["TaskTemplate"].get("Networks", ()):
         aliases = network.get("Aliases") or []
@@ -70,7 +70,10 @@ def await_own_services(labels: dict[str, str], names: Mapping[str, str]) -> None
 
 
 def ask_own_service(route: Route, names: Mapping[str, str], hosts: Mapping[str, str]) -> Route:
-    """Point a route's `forward-auth` at the copy's service and hosts. `names` is as above."""
+    """Point a route's `forward-auth` at the copy's service and hosts.
+
+    The keys of `names` are in lower case.
+    """
     if (auth := route.forward_auth) is None:
         return route
     service = names.get(auth.service, auth.service).lower()
@@ -78,7 +81,10 @@ def ask_own_service(route: Route, names: Mapping[str, str], hosts: Mapping[str, 
 
 
 def is_for_proxy(label: str) -> bool:
-    """Return whether another proxy, such as Traefik, would send the original's requests by this label."""
+    """Return whether the label is for another proxy, such as Traefik.
+
+    On a copy, such a label would make that proxy send it the original's requests.
+    """
     return label.lower().startswith(PROXY_LABELS)
 
 
@@ -88,7 +94,10 @@ def without_proxy_labels(labels: Mapping[str, str]) -> dict[str, str]:
 
 
 def drop_subnets(network: Json) -> None:
-    """Let a copy's network get addresses of its own, because the original has those that the file names."""
+    """Remove a network's subnets, so that the copy gets its own.
+
+    The original uses those that the file names.
+    """
     network.pop("IPAM", None)
     (network.get("Labels") or {}).pop(fixed.RESERVED_LABEL, None)
 

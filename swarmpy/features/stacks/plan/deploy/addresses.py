@@ -1,7 +1,8 @@
-"""The fixed addresses of a stack's services, where its file and the running services disagree.
+"""Handles fixed addresses that a stack's file asks for, and that its running services do not have.
 
-`docker stack deploy` ignores `ipv4_address`, and the file of a running stack must still deploy. Its services
-may have each other's addresses by now, or several replicas. So they stay as they are until `--recreate`.
+`docker stack deploy` ignores `ipv4_address`, and the file of a running stack must still deploy. By now its
+services may have each other's addresses, or several replicas. They therefore stay unchanged until
+`--recreate`.
 """
 
 from dataclasses import replace
@@ -42,7 +43,9 @@ def without_skipped(state: ClusterState, stack: Stack) -> Stack:
 
 
 def _skip(state: ClusterState, old: ServiceSpec, spec: dict[str, Any]) -> list[str]:
-    """Remove those addresses from `spec`, and return them."""
+    """Remove from `spec` the fixed addresses that the deployed service `old` was left without, and return
+    them.
+    """
     present = {one.target: one.driver_opts for one in old.task_template.networks}
     listed = f",{old.labels.get(fixed.SKIPPED_LABEL, '')},"
     skipped = []

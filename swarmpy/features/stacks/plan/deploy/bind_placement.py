@@ -1,8 +1,9 @@
-"""The nodes on which a service finds its bind sources, as a constraint on `node.id`.
+"""Finds the nodes that have a service's bind sources, and expresses them as a constraint on `node.id`.
 
 A writable source may be a database. A service is therefore pinned to the node that has the data, unless its
 replicas have separate copies. The deployment is refused if it is unclear which node that is. A source that no
-node has is created or awaited, unless that would take a running service down or part one from its data.
+node has is created or awaited, unless that would take a running service down or separate a service from its
+data.
 """
 
 import hashlib
@@ -101,7 +102,10 @@ class ServiceBinds:
         self._affinity = spec.labels.get(AFFINITY_LABEL, affinity.affinity_of(state, None))
         self._warnings: list[str] = []
         self._awaited: set[str] = set()
-        """The sources without which the service is deployed. Its tasks are rejected until a node has them."""
+        """The missing sources that the service is deployed without.
+
+        Its tasks are rejected until a node has them.
+        """
         self.spec = spec
         self.mounts = checked_mounts(spec)
         old = state.service_named(spec.name)
@@ -109,11 +113,11 @@ class ServiceBinds:
         self.nodes = {node.id for node in state.nodes if constraints.node_matches(self._own, node)}
         """The IDs of the nodes that the file allows."""
         self.favoured: set[str] = set()
-        """Those that suit the services with which it shares namespaces."""
+        """The IDs of the nodes that also suit the services with which this service shares namespaces."""
         names = (one.source for one in spec.task_template.container.mounts if one.type in ("", "volume"))
         copies = (copy for name in names for copy in state.volumes_named(name))
         self._with_volumes = {copy.node_id for copy in copies if is_local(copy) and has_data(copy)}
-        """The IDs of the nodes that have the data of its named volumes."""
+        """The IDs of the nodes that have the data of the service's named volumes."""
         self.mounts += filter(self._having, bound_volumes(spec.task_template.container))
         tasks = state.tasks_of(old.id) if old else ()
         started = (task for task in tasks if task.status.container_id)
@@ -124,7 +128,10 @@ class ServiceBinds:
         self._single = not self._per_node and self._has_one_copy()
 
     def _has_one_copy(self) -> bool:
-        """Return whether all tasks must see the same folders. Replicas keep the separate ones they have."""
+        """Return whether all tasks must see the same folders.
+
+        Replicas that already have separate ones keep them.
+        """
         spec = self.spec
         if (spec.mode.job_counts[0] if spec.is_job else spec.replicas) <= 1:
             return True
@@ -153,9 +160,11 @@ class ServiceBinds:
         )
 
     def must_do_without(self, mount: Mount) -> bool:
-        """Return whether a node lacks a file that is optional. Tasks that can keep it are not restarted.
+        """Return whether an optional file must be left unmounted, because a node lacks it.
 
-        Compose leaves a directory where it missed the file.
+        If the service already mounts the file, only the nodes of its running tasks count, so that they are
+        not restarted needlessly. A directory does not count as the file: Compose creates one where a file is
+        missing.
         """
         lacking = {key for key in self.nodes - self._unchecked(mount) if not self._is_file(key, mount)}
         if self._mounted_before(mount):
@@ -191,7 +200,8 @@ class ServiceBinds:
         created = sorted(
             {(key, m.source) for key in allowed for m in present if self.source(key, m) == Source()}
         )
-        # A node that joins later is unlikely to have what only one node has now.
+        # Pin to a single node even if it is the only one allowed now, since a node that joins later is
+        # unlikely to have the source.
         lone = len(allowed) == 1 and (pinned or any(map(self._is_local_to_project, present)))
         if allowed == self.nodes and (not lone or self._names_one_node()):
             return self._placement((), created)
@@ -201,7 +211,8 @@ class ServiceBinds:
         reason = "it may write to" if pinned and data else "it binds"
         note = f"it runs only on {self._names(allowed)}, because {reason} {', '.join(paths or usable)}"
         constraint = f"node.id=={'|'.join(sorted(allowed))}"
-        if constraint in self._old_constraints():  # it was said when the service was tied to them
+        # The note was already shown when the service was first tied to these nodes.
+        if constraint in self._old_constraints():
             return self._placement((constraint,), created)
         return self._placement((constraint,), created, note + self._read_only_hint(data))
 
@@ -213,7 +224,7 @@ class ServiceBinds:
     # ------------------------------------------------------------ the nodes for one source
 
     def _usable(self, mount: Mount) -> set[str]:
-        """Return the nodes on which the mount is right. Raises StackError if there is none."""
+        """Return the nodes on which the mount finds the right source. Raises StackError if there is none."""
         having = self._having(mount)
         unchecked = self._unchecked(mount)
         if unchecked:
@@ -236,7 +247,7 @@ class ServiceBinds:
         having = self._sharing(mount) or having
         if (
             mount.read_only and bind.has_content
-        ):  # the Engine leaves empty directories where it missed a source
+        ):  # the Engine creates an empty directory where a source was missing
             having = {key for key in having if not self._known(key, mount).empty} or having
         if not having and self._may_wait(mount, unchecked):
             self._awaited.add(mount.source)
@@ -254,7 +265,8 @@ class ServiceBinds:
             spare = {key for key in self._unchecked(mount) if self.allowed_before(key, mount)}
             return kept if self._single else kept | spare | (filled or self._having(mount))
         if before & self.nodes and not (self._tasks or self._having(mount) or self._may_create(mount)):
-            self._awaited.add(path)  # it may never have started; if it has, it must not start elsewhere
+            # The service may never have started. If it has, it must not start on another node.
+            self._awaited.add(path)
             return before & self.nodes
         if before & self.nodes or (not filled and any(not self._known(key, mount).empty for key in before)):
             self._refuse(
@@ -299,8 +311,10 @@ class ServiceBinds:
         return {task.node_id for task in tasks}
 
     def _may_create(self, mount: Mount) -> bool:
-        """Return whether a missing source is created. Unless the file says so, only a new data directory is:
-        Compose also makes a directory of a misspelled file, which helps nobody.
+        """Return whether a missing source is created as a directory.
+
+        Unless the file says otherwise, only a new data directory is created. Compose also creates a directory
+        for a misspelled file name, which helps nobody.
         """
         bind = self._bind(mount)
         if mount.bind_options and mount.bind_options.create_mountpoint:
@@ -350,7 +364,10 @@ class ServiceBinds:
     # ------------------------------------------------------------ the nodes for all sources
 
     def _nodes_to_complete(self, usable: Mapping[str, set[str]]) -> set[str]:
-        """Return where the service waits if no node has all of its sources. Raises StackError."""
+        """Return the nodes on which the service waits, when no node has all of its sources.
+
+        Raises StackError.
+        """
         data = {mount.source for mount in self.mounts if self._holds_data(mount)}
         allowed = self.nodes.intersection(*(usable[path] for path in data))
         if not allowed or self._is_running():
@@ -417,7 +434,10 @@ class ServiceBinds:
         return bool(self._bind(mount).project_path) and not self._sharing(mount)
 
     def _holds_data(self, mount: Mount) -> bool:
-        """Return whether the service must stay with what it writes there. A global one never moves."""
+        """Return whether the mount holds data that the service must stay with.
+
+        That is never so for a global service, because its tasks do not move.
+        """
         special = any(self._known(key, mount).kind == "other" for key in self.nodes)
         is_node_file = storage.is_beside_system(mount.source) and scratch.applies_to(
             self._state, self.spec.name, self.spec.task_template.container, mount
@@ -429,7 +449,10 @@ class ServiceBinds:
         return self.old is not None and mount.source in _sources(self.old.view.task_template.container)
 
     def _replaces_source(self, mount: Mount) -> bool:
-        """Return whether the mount takes the target of another source, or is new while one with data goes."""
+        """Return whether the mount may be a replacement for another source.
+
+        It is if it takes that source's target, or if it is new while a mount with data is removed.
+        """
         before = checked_mounts(self.old.view) if self.old else ()
         if any(old.target == mount.target and old.source != mount.source for old in before):
             return True

@@ -95,7 +95,7 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
 
 
 def _leave_out_scratch(state: ClusterState, service: ServiceBinds, services: list[ServiceBinds]) -> None:
-    """Let no scratch folder decide where the service runs, unless another service reads it there."""
+    """Ignore the service's scratch folders for its placement, unless another service mounts them too."""
     others = (
         one.spec for one in services if one is not service and not one.spec.mode.api_name.startswith("global")
     )
@@ -146,7 +146,7 @@ def _deliverable(stack: Stack, spec: ServiceSpec) -> Iterator[tuple[Mount, Bind]
 
 
 def _is_written(stack: Stack, reader: ServiceSpec, mount: Mount) -> bool:
-    """Return whether a service writes to the mount's source where a copy would hide that from `reader`."""
+    """Return whether a service writes to the mount's source, so that `reader` would miss that in a copy."""
     own = {other.source for other in checked_mounts(reader)}
     for text, _ in stack.services:
         for other in checked_mounts(service_view(text)):
@@ -163,8 +163,8 @@ def _is_written(stack: Stack, reader: ServiceSpec, mount: Mount) -> bool:
 def _needs_shipping(stack: str, service: ServiceBinds, mount: Mount, bind: Bind) -> bool:
     """Return whether to send the source: a small file if any node lacks it, anything else if all nodes do.
 
-    A source that was sent once is always sent. Otherwise the loss of a node could restart the service.
-    So is one with a route's page, which every node's proxy needs.
+    A source that was sent once is always sent, because otherwise the loss of a node could restart the
+    service. A source with a route's page is always sent too, because every node's proxy needs it.
     """
     pages = (page for route in service.spec.routes for page in route.pages)
     if any(f"{page}/".startswith(f"{mount.target.rstrip('/')}/") for page in pages):
@@ -180,7 +180,8 @@ def _needs_shipping(stack: str, service: ServiceBinds, mount: Mount, bind: Bind)
 def _has_source(service: ServiceBinds, node_id: str, mount: Mount, bind: Bind) -> bool:
     """Return whether the node has the source of a bind mount.
 
-    The Engine leaves an empty directory where it missed a source. That counts only if it is in use.
+    The Engine creates an empty directory where a source was missing. An empty directory therefore counts only
+    if the deployed service may already mount it there.
     """
     found = service.source(node_id, mount)
     if found is None:

@@ -12,7 +12,10 @@ _VARIABLE = "TaskTemplate.ContainerSpec.Env["
 
 
 def warnings(old: ServiceSpec | None, new: ServiceSpec) -> Iterator[str]:
-    """Yield the warnings for a service that is created, or changed from `old`. None has a value."""
+    """Yield the warnings for a service that is created, or changed from `old`.
+
+    They show no variable's value.
+    """
     container = new.task_template.container
     for port in new.ports:
         database = databases.listening_on(port.target_port, repository_of(container.image))
@@ -37,7 +40,10 @@ def warnings(old: ServiceSpec | None, new: ServiceSpec) -> Iterator[str]:
 
 
 def _major_version(old: ContainerSpec, new: ContainerSpec) -> Iterator[str]:
-    """Say nothing if the new version gets other volumes, as in the recipe."""
+    """Warn of a change of a database's major version, unless the new version gets other volumes.
+
+    New volumes are what the documented upgrade recipe uses.
+    """
     change = databases.major_change(canonical_name(old.image), canonical_name(new.image))
     before, after = ({one.source for one in spec.mounts if one.may_store_data} for spec in (old, new))
     if change is None or (before and after and before.isdisjoint(after)):
@@ -57,7 +63,7 @@ def _major_version(old: ContainerSpec, new: ContainerSpec) -> Iterator[str]:
 
 
 def restart_notes(spec: ServiceSpec, step: Step) -> Iterator[str]:
-    """Say which variables restart a database, and how to avoid that for those that are not its own."""
+    """Yield a note on the variables whose change restarts a database, with advice to give it only its own."""
     container = spec.task_template.container
     product = databases.of_image(repository_of(container.image))
     paths = [item.path for item in step.differences if item.path.startswith(_VARIABLE)]
@@ -72,7 +78,10 @@ def restart_notes(spec: ServiceSpec, step: Step) -> Iterator[str]:
 
 
 def data_sources(container: ContainerSpec) -> set[str]:
-    """Return the sources of the mounts that hold a database. A client with the same variables has none."""
+    """Return the sources of the mounts that hold a database's files.
+
+    A client has no such mounts, even if it has the same variables as the database.
+    """
     directories = list(databases.DATA_DIRECTORIES)
     directories += (entry.removeprefix("PGDATA=") for entry in container.env if entry.startswith("PGDATA="))
     return {
@@ -85,14 +94,17 @@ def data_sources(container: ContainerSpec) -> set[str]:
 def holds_data(target: str, directory: str) -> bool:
     """Return whether a mount at `target` holds data of the database's `directory`.
 
-    PGDATA is often a folder of its mount.
+    A custom PGDATA is often a subfolder of the mount.
     """
     is_custom = directory not in databases.DATA_DIRECTORIES
     return target.startswith(directory) or (is_custom and directory.startswith(target))
 
 
 def _initial_settings(container: ContainerSpec) -> dict[str, str]:
-    """Return the variables and scripts that are read only once. A file's value is the ID of its revision."""
+    """Return the variables and scripts that a database image reads only when it creates the database.
+
+    The value of a secret or config is the ID of its revision.
+    """
     files = {posixpath.normpath(file.path): file.id for file in container.files}
     found = {path: key for path, key in files.items() if path.startswith(databases.INITIAL_SCRIPTS)}
     for entry in container.env:

@@ -33,7 +33,7 @@ class Draft:
         self.replaced: dict[str, Service] = {}
         """The services that were removed in order to be created again, by name."""
         self.due_steps: dict[str, str] = {}
-        """Why awaited jobs run even if they are unchanged; see jobs.py."""
+        """By job name, why an awaited job runs even if it is unchanged; see jobs.py."""
 
     def admit(self, kind: str, name: str, action: str, command: c.AnyCommand) -> None:
         """Add the command as a step, unless it would change nothing. Raises StackError."""

@@ -1,7 +1,8 @@
 """The mounts that a service has from `volumes_from`.
 
-`docker stack deploy` ignores that key, and the file of a running stack must still deploy. So a service that
-runs without such mounts is not refused for them: they are skipped with a warning.
+`docker stack deploy` ignores that key, and the file of a running stack must still deploy. If a service
+already runs without such mounts and cannot get them, they are skipped with a warning, and the deployment is
+not refused.
 """
 
 from dataclasses import replace

@@ -1,7 +1,8 @@
 """When a deployment runs a job without a schedule again.
 
-A job runs when it changes. One whose completion a service awaits, such as a migration, also runs when its
-input may have changed unseen: with the code that waits for it, or in a folder of a node.
+A job runs when its spec changes. A job whose completion a service awaits, such as a migration, also runs when
+its input may have changed outside its spec: when the awaiting service gets new code, or when the job mounts a
+node's folder.
 """
 
 from contextlib import suppress
@@ -32,7 +33,7 @@ _CONSTRAINTS = "TaskTemplate.Placement.Constraints"
 def due_steps(state: ClusterState, stack: Stack) -> dict[str, str]:
     """Return why awaited jobs run even if they are unchanged, by lower-case name.
 
-    `state` is that before the deployment. A service also waits for the jobs that its jobs wait for.
+    `state` is the state before the deployment. A service also waits for the jobs that its jobs wait for.
     """
     texts = {service_view(text).name.lower(): text for text, _ in stack.services}
     awaited = {name: _awaited_jobs(service_view(text)) for name, text in texts.items()}
@@ -48,7 +49,8 @@ def due_steps(state: ClusterState, stack: Stack) -> dict[str, str]:
             for job in chain:
                 chain += [other for other in awaited.get(job, ()) if other not in chain]
                 due.setdefault(job, f"it runs again, because {service_view(text).name} {event}")
-    if not gate_is_open(state):  # the new run could not wait for one in progress, and would stop it
+    # Until all nodes are upgraded, a new run cannot wait for a run in progress, and would stop it.
+    if not gate_is_open(state):
         deployed = filter(None, map(state.service_named, due))
         running = {job.name.lower() for job in deployed if is_running(state, job)}
         return {name: why for name, why in due.items() if name not in running}
@@ -63,14 +65,18 @@ def _awaited_jobs(spec: ServiceSpec) -> list[str]:
 def _node_folder(spec: ServiceSpec) -> str:
     """Return a node's path that the job mounts, other than the system's own, or "".
 
-    What is sent with the release is no mount by now, so a change there changes the job.
+    Files that are sent with the release are no longer mounts at this point, so changing them changes the
+    job's spec.
     """
     mounts = (*checked_mounts(spec), *bound_volumes(spec.task_template.container))
     return next((mount.source for mount in mounts if not storage.is_system_path(mount.source)), "")
 
 
 def _gets_new_image(state: ClusterState, text: str) -> bool:
-    """Return whether the spec's service is new or gets another image. Another name for a digest is none."""
+    """Return whether the spec's service is new or gets another image.
+
+    Renaming the same digest does not count.
+    """
     spec = service_view(text)
     if (old := state.service_named(spec.name)) is None:
         return True
@@ -94,7 +100,8 @@ def reason_to_repeat(state: ClusterState, job: Service) -> str:
 def changes_work(changed: tuple[Difference, ...], placement: Placement | None) -> bool:
     """Return whether the differences are a reason to run the job.
 
-    Its service labels are none, and neither are the constraints that follow its bind sources.
+    Changes to its service labels are not, and neither are the constraints that were added for its bind
+    sources.
     """
     return not all(is_label(item) or _follows_sources(item, placement) for item in changed)
 

@@ -29,7 +29,10 @@ _UNSEARCHED = "a task could not be searched for SQLite databases outside its mou
 
 
 class Replaced(NamedTuple):
-    """A task whose container is lost. `successor` is None unless the step's spec starts one on its node."""
+    """A task whose container the release discards.
+
+    `successor` is the task that the step's spec starts on the same node, or None if it starts none there.
+    """
 
     service: Service
     task: Task
@@ -53,16 +56,18 @@ def replaced_tasks(state: ClusterState, steps: Sequence[Step]) -> Iterator[Repla
                 successor = new_task(state.at, state, wanted, slot, origin="stack")
             if successor is None or not allows(state, successor, task.node_id):
                 yield Replaced(service, task, None)
-            elif not predecessors(state, successor):  # which it would restart in place
+            # A successor with predecessors restarts their container in place, and so loses nothing.
+            elif not predecessors(state, successor):
                 yield Replaced(service, task, successor)
 
 
 def check(
     state: ClusterState, replaced: Iterable[Replaced], found: Mapping[str, Sequence[str]]
 ) -> dict[str, str]:
-    """Raise FailedPrecondition if a database in `found`, by task ID, is neither kept nor called scratch.
+    """Raise FailedPrecondition if a database in `found` (by task ID) is neither kept nor marked as scratch.
 
-    Return warnings by service ID: for a task that was not searched, or while the choices cannot be made.
+    Return warnings by service ID: for a task that was not searched, or in place of the error while the
+    cluster's upgrade does not allow those choices yet.
     """
     errors: dict[tuple[str, str], str] = {}
     warnings: dict[str, str] = {}
@@ -88,7 +93,10 @@ def check(
 
 
 def _describe(state: ClusterState, item: Replaced, path: str) -> str:
-    """Say what would be lost, and give both choices. Under a new mount, only the file is called scratch."""
+    """Return the error text: what would be lost, and the commands to keep it or to mark it as scratch.
+
+    If a new mount will cover the database, only the file is marked as scratch, not its folder.
+    """
     name = item.service.name
     folder = posixpath.dirname(path)
     mounted = kept.mounted_paths(item.successor.template) if item.successor else ()

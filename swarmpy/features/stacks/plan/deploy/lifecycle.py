@@ -1,4 +1,4 @@
-"""Lets a Compose file's services live as under Compose: their labels, and the restarts in a deployment."""
+"""Makes a Compose file's services behave as under Compose, by labels and by restarts in a deployment."""
 
 from collections.abc import Collection
 from typing import Any
@@ -73,7 +73,7 @@ def _first_replaced(draft: Draft, names: Collection[str]) -> str:
 
 
 def _starts_owner(draft: Draft, sharer: Service) -> bool:
-    """Return whether the deployment starts the stopped service for whose namespaces this one waits."""
+    """Return whether the deployment starts the stopped service whose namespaces `sharer` is waiting for."""
     owner = shared_in(sharer.view.task_template).owner
     if not owner or count_finished_slots(draft.state, sharer):
         return False
@@ -84,11 +84,13 @@ def _starts_owner(draft: Draft, sharer: Service) -> bool:
 def _revival(draft: Draft, old: Service, desired: ServiceSpec) -> str:
     """Return a note if a service that has ended is to start again, or "".
 
-    As under Compose, a deployment starts one that its `restart` has left down, unless it has completed.
-    `restart: always` changes no task's template, because it is Swarm's default.
+    As under Compose, a deployment starts a service that its `restart` policy has left stopped, unless it has
+    completed. A change to `restart: always` also needs a forced update: it is Swarm's default, so it changes
+    no task's template.
     """
     if desired.name in draft.stack.optional and compose.restarts_in_place(desired.labels):
-        is_server = bool(desired.ports or desired.routes)  # it exits with 0 at a shutdown
+        # A server exits with 0 when it is shut down, which does not mean that it has completed.
+        is_server = bool(desired.ports or desired.routes)
         if any(
             is_server or task.status.state is not TaskState.COMPLETE for task in final_tasks(draft.state, old)
         ):

@@ -44,7 +44,7 @@ class Bind(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     repository_path: str = ""
     """For a relative source of a followed stack, its path from the repository's root."""
     is_ignored: bool = False
-    """Whether that is a folder in which git ignores every new file."""
+    """Whether `repository_path` is a folder in which git ignores every new file."""
 
 
 class Alias(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
@@ -55,7 +55,7 @@ class Alias(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
 
 
 class PortRange(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
-    """The published ports among which any free one may lead to `target`."""
+    """A range of published ports, of which any free one may be mapped to `target`."""
 
     target: int
     first: Annotated[int, msgspec.Meta(ge=0, le=65535)]
@@ -67,7 +67,10 @@ class PortRange(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
 
 
 class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
-    """What a file asks for beside a service's spec. It applies where it can; see optional.py."""
+    """The keys of a service in the file that are not part of its spec.
+
+    They apply where they can; see optional.py.
+    """
 
     start_after: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_DEPENDENCIES)] = ()
     aliases: Annotated[tuple[Alias, ...], msgspec.Meta(max_length=MAX_ALIASES)] = ()
@@ -87,7 +90,7 @@ class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """Whether the service has no `deploy.restart_policy`, which would ask for Swarm's new containers."""
     pull_policy: Literal["", "always", "missing", "if_not_present", "never"] = ""
     restart_with: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_DEPENDENCIES)] = ()
-    """The dependencies whose new tasks give it new tasks too."""
+    """The dependencies whose restart by a deployment also restarts this service."""
 
     def is_native(self, architecture: str) -> bool:
         """Return whether `platform` is that of a node with this architecture."""
@@ -96,7 +99,7 @@ class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
 
 @dataclass(frozen=True, slots=True)
 class Remarks:
-    """Additions to a service's step, about what was made of its spec before the plan."""
+    """Notes and warnings for a service's step, about changes that were made to its spec before planning."""
 
     notes: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
@@ -121,7 +124,9 @@ class Stack:
     is_manual: bool = False
     """Whether it comes from `stack deploy`, and not from a commit, a rollback or a clone."""
     is_partial: bool = False
-    """Whether it is only added to the deployed stack, whose services and their files stay as they are."""
+    """Whether these objects are only added to the deployed stack, whose services and their files do not
+    change.
+    """
     declared: frozenset[str] = frozenset()
     """`KIND/NAME` of further objects that the file has, such as external ones. They are not leftovers."""
     binds: Mapping[str, Bind] = field(default_factory=dict)
@@ -129,7 +134,9 @@ class Stack:
     optional: Mapping[str, OptionalKeys] = field(default_factory=dict)
     """By service name."""
     has_stored_specs: bool = False
-    """Whether the specs are another stack's, as in a clone, and so have their labels from a Compose file."""
+    """Whether the specs come from another stack, as in a clone, and so already have the labels for Compose
+    files.
+    """
     exact_files: bool = False
     """Whether services keep the revisions of secrets and configs that they name by ID, as in a rollback."""
     user: User | None = None
@@ -141,13 +148,16 @@ class Stack:
     locations: Mapping[str, str] = field(default_factory=dict)
     """Where a deployer's Compose files define the objects; see `Obstacles`."""
     skipped_jobs: frozenset[str] = frozenset()
-    """The services that a rollback or a clone leaves as they are. They do not run, and none waits."""
+    """The services that a rollback or a clone leaves as they are.
+
+    They do not run, and no service waits for them.
+    """
     kept_images: frozenset[str] = frozenset()
     """The services that keep their digest whatever their tag means now."""
     settings: StackSettings | None = None
-    """The settings that `services` include, as the release leaves them."""
+    """The stack's settings after this release. The specs in `services` already include them."""
     label_protections: Mapping[str, RouteOptions] = field(default_factory=dict)
-    """By address, what routes get from labels for other proxies."""
+    """By route address, the options that routes get from labels for other proxies."""
     label_choice: str = ""
     """The choice about those labels that the deployment stores."""
 
@@ -157,7 +167,7 @@ class Survey:
     """What the nodes reported for a deployment."""
 
     sources: Mapping[str, Mapping[str, Source]] = field(default_factory=dict)
-    """The bind sources by node ID and path. One that could not be checked is left out."""
+    """The bind sources by node ID and path. A source that could not be checked is left out."""
     problems: Mapping[str, str] = field(default_factory=dict)
     """By node ID, why sources are left out."""
     local_node: str = ""
@@ -178,7 +188,9 @@ class Difference:
 @dataclass(frozen=True, slots=True)
 class Step:
     """The action for one object: "create", "update", "remove", "keep", or "leave" for an object that the
-    stack no longer has. The last two have no command, and neither has the kind "directory".
+    stack no longer has.
+
+    The last two have no command, and neither has a step of the kind "directory".
     """
 
     kind: str

@@ -27,7 +27,10 @@ def _groups(specs: Iterable[ServiceSpec]) -> list[list[ServiceSpec]]:
 
 
 def favour_one_node(state: ClusterState, specs: Iterable[ServiceSpec], binds: list[ServiceBinds]) -> None:
-    """Let the new bind sources of a group be created where all of its services can run."""
+    """For each group that shares namespaces, favour the nodes on which all of its services can run.
+
+    The group's new bind sources are then created on such a node.
+    """
     for group in _groups(specs):
         members = [one for one in binds if one.spec in group]
         wishes = []
@@ -57,7 +60,11 @@ def check_placement(before: ClusterState, after: ClusterState, specs: Iterable[S
 
 
 def _conflict(state: ClusterState, name: str) -> str:
-    """Constraints against volumes are no conflict, because the volumes then move."""
+    """Return why the service's group fits on no single node, or "".
+
+    Constraints and data are checked separately. A constraint that excludes a volume's node is not a conflict,
+    because the volume then moves.
+    """
     service = state.service_named(name)
     ties = [tie for tie in group_ties(state, service) if tie.node_ids] if service else []
     for cause in ("placement", "data"):

@@ -59,7 +59,10 @@ def changed_settings(network: Network, desired: NetworkSpec) -> list[str]:
 
 
 def _without_reservations(spec: NetworkSpec) -> NetworkSpec:
-    """A service reserves its own fixed addresses once it exists, so that label need not follow the file."""
+    """Return the spec without the label that reserves fixed addresses.
+
+    That label need not match the file, because a service reserves its own fixed addresses once it exists.
+    """
     return replace(
         spec, labels={key: text for key, text in spec.labels.items() if key != fixed.RESERVED_LABEL}
     )

@@ -1,7 +1,7 @@
 """Applies the Compose keys that depend on the cluster state: a list under `depends_on`, `container_name`,
 `links`, `platform`, `volumes_from`, and a route's port from `ports` or `expose`.
 
-One that would refuse the service, or leave it without a node, is skipped with a warning.
+A key is skipped with a warning if it would make admission refuse the service, or leave it without a node.
 """
 
 import copy
@@ -41,9 +41,9 @@ class _Setting:
     title: str
     edit: Callable[[Spec], None]
     obstacle: str = ""
-    """Why it must be skipped, if that is known beforehand."""
+    """Why this setting must be skipped, if that is known before admission."""
     verify: Callable[[Draft, Service], str] | None = None
-    """Returns why the admitted service cannot keep it, or ""."""
+    """Returns why the admitted service cannot keep this setting, or ""."""
 
 
 def deploy(draft: Draft, spec: Spec, old: Service | None, submit: Callable[[Spec], None]) -> None:
@@ -63,7 +63,7 @@ def deploy(draft: Draft, spec: Spec, old: Service | None, submit: Callable[[Spec
 
 
 class _Trial:
-    """Submits one spec with different settings. Each attempt undoes the one before."""
+    """Submits one spec with different sets of settings. Each attempt first undoes the previous attempt."""
 
     error: StackError
     """Why the last attempt failed."""
@@ -76,12 +76,14 @@ class _Trial:
         self._steps = len(draft.steps)
 
     def apply_most(self, settings: list[_Setting]) -> list[tuple[_Setting, str]] | None:
-        """Apply the settings that are possible, and return the others with the reasons. Return None if the
-        spec is refused whatever it has of them.
+        """Apply the settings that are possible, and return the others, each with the reason.
+
+        Return None if the spec is refused both without any setting and with each single one.
         """
         if not self._attempt(settings):
             return []
-        for base in ([], *([item] for item in settings)):  # a route may be valid only with its port
+        # Find a valid start: no setting, or a single one, since a route may be valid only with its port.
+        for base in ([], *([item] for item in settings)):
             if not self._attempt(base):
                 break
         else:
@@ -99,7 +101,7 @@ class _Trial:
         return skipped
 
     def _attempt(self, settings: list[_Setting]) -> str:
-        """Return why the service cannot have the settings, or ""."""
+        """Submit the spec with these settings. Return why the service cannot have them, or ""."""
         draft = self._draft
         spec = copy.deepcopy(self._spec)
         self._undo()
@@ -141,7 +143,7 @@ def _aliases(draft: Draft, _view: ServiceSpec, old: Service | None, keys: Option
     present = {(item.target, alias) for item in attachments for alias in item.aliases}
     for alias in keys.aliases:
         if (network := draft.state.network_named(alias.network)) is None:
-            continue  # the service is refused for that
+            continue  # admission refuses the missing network
         title = f"the name {alias.name}"
         edit = partial(_add_alias, alias.network, alias.name)
         obstacle = ""
@@ -162,7 +164,10 @@ def _add_alias(network: str, name: str, spec: Spec) -> None:
 
 
 def _platform(draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys) -> Iterator[_Setting]:
-    """Keep tasks on nodes whose own platform it is. Their Engines then choose that image."""
+    """Yield the constraint that keeps tasks on nodes whose native platform is the key `platform`.
+
+    The Engines of those nodes then choose the image for that platform by themselves.
+    """
     if not keys.platform:
         return
     title = f"platform {keys.platform}"
@@ -193,7 +198,7 @@ def _add_constraint(text: str, spec: Spec) -> None:
 
 
 def _why_unplaceable(draft: Draft, service: Service) -> str:
-    """Return why the constraints would leave tasks pending, or part them from their data, or ""."""
+    """Return why the constraints would leave tasks pending or separate them from their data, or ""."""
     state = draft.state
     view = service.view
     if any(placement_warnings(state, None, service)):
@@ -246,7 +251,10 @@ def _set_route_port(address: str, port: int, spec: Spec) -> None:
 def _borrowing(
     draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys
 ) -> Iterator[_Setting]:
-    """Let tasks mount the other services' unnamed volumes. The spec has their other mounts already."""
+    """Yield the settings that let tasks mount the unnamed volumes of the services in `volumes_from`.
+
+    The spec already has those services' other mounts.
+    """
     for entry in keys.volumes_from:
         lender = entry.removesuffix(":ro")
         text = next((text for text, _ in draft.stack.services if service_view(text).name == lender), "")
@@ -260,7 +268,8 @@ def _borrowing(
             if old is None:
                 raise StackError("service", view.name, InvalidArgument(f"{title} is invalid: {obstacle}"))
         elif old and (obstacle := _why_apart(draft, view, old, lender)):
-            if inherited.skipped(draft.state, draft.stack, view.name, obstacle):  # see planner.plan
+            # `planner.plan` catches this error, and plans again without the inherited mounts.
+            if inherited.skipped(draft.state, draft.stack, view.name, obstacle):
                 raise StackError("service", view.name, InvalidArgument(obstacle))
         elif view.mode.api_name.startswith("global"):
             obstacle = "a global service cannot follow them to one node"

@@ -86,7 +86,10 @@ def _plan(
 
 
 def keeps_authenticator(draft: Draft, service: Service) -> bool:
-    """Add a step that leaves a service running if a route's `forward-auth` still names it, and say so."""
+    """If a route's `forward-auth` still names the service, add a step that leaves it running.
+
+    Return whether the step was added.
+    """
     stack = draft.stack
     specs = [service_view(text) for text, _ in stack.services]
     routes = (route for spec in specs for route in spec.routes)
@@ -99,7 +102,7 @@ def keeps_authenticator(draft: Draft, service: Service) -> bool:
 
 
 def _check_host_ports(before: ClusterState, stack: Stack) -> None:
-    """Refuse to take a port from a program of a node."""
+    """Refuse a service that would take a port from a program that runs on a node."""
     for spec in (service_view(text) for text, _ in stack.services):
         if error := takeover_error(before, spec):
             raise StackError("service", spec.name, error)

@@ -58,7 +58,7 @@ def remove_outdated(draft: Draft, pruned: Iterable[Service]) -> None:
 
 
 def _changes(draft: Draft, network: Network, spec: NetworkSpec) -> list[str]:
-    """Return what only a new network can apply. That includes a fixed address that changes its owner."""
+    """Return the changes that need a new network, including a fixed address that moves to another service."""
     changed = changed_settings(network, spec)
     return [*changed, "fixed addresses"] if addresses.are_taken(draft, network) else changed
 

@@ -37,8 +37,10 @@ lazy from swarmpy.plan.access.specs import NET_RAW, keeps_net_raw_dropped
 
 
 def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
-    """Add the steps of the services, each in a later stage than its dependencies. Otherwise a job's earlier
-    run could release an update that is meant to wait for its next one. Raises StackError.
+    """Add the steps of the services, each in a later stage than its dependencies.
+
+    Otherwise a job's earlier run could let an update start that is meant to wait for the job's next run.
+    Raises StackError.
     """
     specs = {service_view(spec).name: (spec, auth) for spec, auth in draft.stack.services}
     views = {name: service_view(spec) for name, (spec, _) in specs.items()}
@@ -50,7 +52,9 @@ def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
     if cycle := dependencies.find_cycle(graph):
         raise StackError("service", cycle[0], InvalidArgument(dependencies.cycle_message(cycle)))
     graph = _with_start_order(draft, graph)
-    for name, view in views.items():  # a new owner is placed with its stored sharers in mind
+    # If a namespace's owner and its sharer are both new, the sharer does not wait for the owner. The owner is
+    # then placed with the stored sharer in mind.
+    for name, view in views.items():
         owner = shared_in(view.task_template).owner
         if owner in graph[name] and not any(map(draft.state.service_named, (name, owner))):
             graph[name] = [other for other in graph[name] if other != owner]
@@ -70,7 +74,8 @@ def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
             holder = next((name for name in specs if _release_ports(draft, views[name], waiting)), None)
             if holder is None:
                 raise errors[0]
-            pending.add(holder)  # again, if its update is held and so has kept the ports
+            # Deploy the holder again, in case its update was held and so had kept the ports.
+            pending.add(holder)
         draft.stage += 1
 
 
@@ -85,7 +90,11 @@ def _waits_to_start(draft: Draft, spec: ServiceSpec) -> bool:
 
 
 def _with_start_order(draft: Draft, graph: dict[str, list[str]]) -> dict[str, list[str]]:
-    """Put each existing service after those that it starts after, so that its update sees whether to wait."""
+    """Return the graph with each existing service after the services in its start order.
+
+    Its update can then see whether it has to wait for them. If that order has a cycle, the graph is
+    unchanged.
+    """
     names = {name.lower(): name for name in graph}
     ordered = dict(graph)
     for name, keys in draft.stack.optional.items():
@@ -99,8 +108,9 @@ def _published(port: Port) -> tuple[str, int]:
 
 
 def _release_ports(draft: Draft, desired: ServiceSpec, waiting: list[ServiceSpec]) -> bool:
-    """Unpublish the ports that a service gives up and the `waiting` ones need, which breaks a cycle such as
-    a swap. Return whether that freed any.
+    """Unpublish the ports that a service gives up and that the `waiting` services need.
+
+    This breaks a cycle, as when two services swap ports. Return whether any port was freed.
     """
     if (service := draft.find_owned(SERVICE, desired.name)) is None:
         return False
@@ -170,12 +180,16 @@ def _canary_note(draft: Draft, old: Service | None, new: Service) -> str:
 
 
 def _create(draft: Draft, spec: dict[str, Any], auth: str, replaced: Service | None) -> None:
-    """Create the service. A recreated one keeps its registry credentials and its labels for defaults."""
+    """Create the service.
+
+    A recreated service keeps its registry credentials, and the labels that preserve earlier defaults.
+    """
     name = spec["Name"]
     old = replaced.requested if replaced else None
     if old:
         spec["Labels"] = default_labels.labels_for(service_view(compact_json(spec)), old)
-    if old and not auth:  # a deployer's stay with their repository, as in an update
+    # As in an update, a deployer keeps the credentials only if the image's repository is the same.
+    if old and not auth:
         images = (view.task_template.container.image for view in (old.view, service_view(compact_json(spec))))
         auth = (
             old.auth
@@ -269,7 +283,7 @@ def _reason_to_update(draft: Draft, old: Service, *, is_same_job: bool) -> str:
 
 
 def _remaining(draft: Draft, service: Service, desired: ServiceSpec) -> Iterator[str]:
-    """Yield how the service differs from the file although its step is done."""
+    """Yield the ways in which the service still differs from the file after its step."""
     latest = service.requested
     for port, wanted in zip(latest.view.ports, desired.ports, strict=False):
         if port.source != wanted.source:
@@ -283,7 +297,10 @@ def _remaining(draft: Draft, service: Service, desired: ServiceSpec) -> Iterator
 
 
 def _check_references(draft: Draft, spec: ServiceSpec) -> None:
-    """Reject a missing network, and a pushed image that is gone: an update would take its ID for a digest."""
+    """Reject a missing network, and a pushed image that is gone.
+
+    An update would otherwise mistake the missing image's ID for a registry's digest.
+    """
     state = draft.state
     container = spec.task_template.container
     if (image_id := pushed_id(container)) and image_id not in state.images:

@@ -9,7 +9,9 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def is_undone(state: ClusterState, job: Service) -> bool:
-    """Return whether a rollback or a restore has returned the job's data to before its last run."""
+    """Return whether a rollback or a restore has replaced the job's data with data from before
+    its last run.
+    """
     releases = history.releases_of(state, history.stack_of(job))
     rollbacks = [item for item in releases if item.has_replaced_data]
     if not rollbacks or rollbacks[-1].created_at < job.last_execution:
@@ -20,13 +22,17 @@ def is_undone(state: ClusterState, job: Service) -> bool:
     by_number = {item.number: item for item in releases}
     restored = by_number.get(rollbacks[-1].restores)
     while restored is not None and restored in rollbacks and job.name not in restored.changed:
-        restored = by_number.get(restored.restores)  # a rollback also records the jobs that it did not run
+        # A rollback also records the jobs that it did not run, so go on to the release that it restored.
+        restored = by_number.get(restored.restores)
     is_rolled_back = restored is None or specs.of_service(state, job).id not in restored.specs
     return is_rolled_back or _was_restored(state, job, rollbacks[-1].created_at)
 
 
 def _was_restored(state: ClusterState, job: Service, since: int) -> bool:
-    """Return whether the job, or a service that it depends on, has since got data from before its run."""
+    """Return whether a restore after `since` brought back data from before the job's last run.
+
+    This covers the data of the job, and of the services that it depends on.
+    """
     services = needs.closure(job, lambda one: needs.declared(state, one))
     if not services:
         services = [one for one in needs.needed(state, job) if any(map(is_database, state.tasks_of(one.id)))]

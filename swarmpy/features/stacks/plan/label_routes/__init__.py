@@ -1,1 +1,1 @@
-"""What a deployment makes of labels for other proxies: routes, protections, or a question to the owner."""
+"""Turns labels for other proxies into routes and protections, or asks the stack's owner to choose."""

@@ -28,7 +28,7 @@ MAX_FLAGS = 30
 
 
 def stored(state: ClusterState, stack: str) -> str:
-    """Return the name of the stack's choice, or "". If it has both, the routes stay."""
+    """Return the name of the stack's choice, or "". If both choices are stored, the one for routes wins."""
     kinds = (LABEL_ROUTES, NO_LABEL_ROUTES)
     return next((kind.name for kind in kinds if choices.is_chosen(state, kind, stack)), "")
 
@@ -42,7 +42,7 @@ def of_flag(state: ClusterState, flag: bool | None) -> str:
 
 
 def commands(state: ClusterState, stack: str, choice: str) -> list[SetChoices]:
-    """Return the commands that store a choice in place of the other."""
+    """Return the commands that store a choice, and remove the opposite choice."""
     if choice in ("", stored(state, stack)):
         return []
     result = [SetChoices(name=stack, choices=(choice,))]
@@ -69,7 +69,7 @@ def inputs_of(state: ClusterState, settings: StackSettings, choice: str = "") ->
 
 
 def _has_other_proxy(state: ClusterState, views: Sequence[ServiceSpec]) -> bool:
-    """Return whether something in the cluster or the file may serve the labels."""
+    """Return whether another proxy, in the cluster or in the file, may serve the labels."""
     specs = [*views, *(service.requested.view for service in state.services)]
     is_published = any(port.published_port in _WEB_PORTS for spec in specs for port in spec.ports)
     return (
@@ -78,7 +78,7 @@ def _has_other_proxy(state: ClusterState, views: Sequence[ServiceSpec]) -> bool:
 
 
 def _is_unrouted(state: ClusterState, stack: str, views: Sequence[ServiceSpec]) -> bool:
-    """Return whether a new stack has such labels on its containers, and no route in its file."""
+    """Return whether a new stack has labels for other proxies on its containers, and no route in its file."""
     is_new = all(spec.is_temporary for spec in running_specs(state, stack).values())
     if not is_new or stack in state.clones or not gate_is_open(state) or any(view.routes for view in views):
         return False
@@ -92,7 +92,7 @@ class Decision:
     stack: str
     outcome: Outcome
     choice: str = ""
-    """What to store with the release."""
+    """The choice to store with the release, or ""."""
     is_open: bool = False
     """Whether the owner has yet to choose. The specs are then as with `--label-routes`."""
     is_left_to_proxy: bool = False
@@ -107,7 +107,7 @@ class Decision:
         return found
 
     def report(self, obstacles: Obstacles) -> None:
-        """Add the refused routes, and the question if it is open."""
+        """Add the refused routes to `obstacles`, and the question if the owner has yet to choose."""
         obstacles.label_routed = set(self.outcome.routes)
         for name, text in self.outcome.errors:
             obstacles.add_error("service", name, InvalidArgument(text))
@@ -135,7 +135,11 @@ def decide(
     choice: str = "",
     may_ask: bool = True,
 ) -> Decision:
-    """Convert the specs in place. `choice` is that of a flag, and `--route` in a new stack is one too."""
+    """Convert the specs in place.
+
+    `choice` is the choice that a flag has made. In a new stack, `--route` counts as a choice against the
+    labels.
+    """
     stack = settings.id
     texts = list(map(compact_json, services))
     if not any(map(proxies.may_have_sites, texts)):
@@ -149,7 +153,7 @@ def decide(
             choice = LABEL_ROUTES.name if is_open else NO_LABEL_ROUTES.name
     beside: Iterable[ServiceSpec] = () if may_ask else running_specs(state, stack).values()
     outcome = convert(inputs_of(state, settings, choice), networks, services, beside)
-    if stack in state.clones:  # its password protects every route
+    if stack in state.clones:  # the clone's password protects every route
         outcome = dataclasses.replace(outcome, errors=[], protections={})
     return Decision(stack, outcome, "" if is_open else choice, is_open, is_left_to_proxy)
 

@@ -38,11 +38,11 @@ class Inputs(msgspec.Struct, frozen=True, kw_only=True):
 
     settings: StackSettings
     choice: str = ""
-    """The name of the stack's choice, if it has one."""
+    """The name of the stack's choice about labels for other proxies, or ""."""
     skipped: dict[str, tuple[str, ...]] = {}
     """By service, its values of `skip-protection`."""
     running: dict[str, str] = {}
-    """By service that is deployed, its label with routes."""
+    """By deployed service, the value of its routes label."""
 
 
 @dataclass
@@ -50,7 +50,7 @@ class Outcome:
     """What has become of the specs. The keys are the names of services, unless noted."""
 
     routes: dict[str, list[Route]] = field(default_factory=dict)
-    """Those that came from labels."""
+    """The routes that came from labels."""
     protections: dict[str, RouteOptions] = field(default_factory=dict)
     """By address; see `guard.with_protections`."""
     errors: list[tuple[str, str]] = field(default_factory=list)
@@ -58,7 +58,7 @@ class Outcome:
     names: list[str] = field(default_factory=list)
     """The words from labels that messages quote."""
     networks: dict[str, str] = field(default_factory=dict)
-    """By the name of the proxy's network, that of the stack's own."""
+    """By the name of the other proxy's network, the name of the stack's own network that replaces it."""
     removed: set[str] = field(default_factory=set)
     ports: dict[str, int] = field(default_factory=dict)
 
@@ -128,7 +128,11 @@ class _Conversion:
             self._remark(name, notes=[text])
 
     def _proxy_networks(self) -> set[str]:
-        """Return the outside networks that labels name, or else the one that all their services share."""
+        """Return the other proxy's networks.
+
+        Those are the outside networks that labels name. If labels name none, it is the one outside network
+        that all labelled services share.
+        """
         own = {network.get("Name") for network in self._networks}
 
         def outside(view: ServiceSpec) -> set[str]:
@@ -184,7 +188,10 @@ class _Conversion:
             _forget_dependencies(spec.get("Labels") or {}, {name.lower() for name in removed})
 
     def _add_routes(self) -> None:
-        """Write the sites into the specs. A route of the file takes the place of one with its address."""
+        """Add the routes from labels to the specs.
+
+        A route in the file wins over one with the same address.
+        """
         declared = [route for view in self._views.values() for route in view.routes]
         addresses = {route.address for route in declared}
         hosts = {route.host: route for route in declared}
@@ -274,7 +281,10 @@ class _Conversion:
 
 
 def _fitted(route: Route, declared: Route | None, skipped: Sequence[str]) -> Route:
-    """Return a site's route with the certificate of the file's route for its host, and without `skipped`."""
+    """Return a label's route, without the `skipped` protections.
+
+    If the file has a route for the same host (`declared`), the result uses that route's certificate.
+    """
     if declared is not None:
         route = route._replace(tls=declared.tls, secret=declared.secret)
     return protection.without(route, skipped)

@@ -19,7 +19,10 @@ from swarmpy.state.cluster_state import ClusterState
 def protected(
     state: ClusterState, text: str, old: ServiceSpec | None
 ) -> tuple[str, list[str], dict[str, RouteOptions]]:
-    """Return the spec with its labels' protections, the warnings, and the lifts. Raises InvalidArgument."""
+    """Return the spec with the protections that its labels ask for, the warnings, and the lifted protections.
+
+    Raises InvalidArgument.
+    """
     view = service_view(text)
     running = {route.address: route for route in old.routes} if old else {}
     added = [route for route in view.routes if route.address not in running]
@@ -30,7 +33,8 @@ def protected(
     specs = (running_specs(state, stack) if stack else {}) | {view.name: view}
     sites = proxies.sites_of(proxies.read(specs.values()), view.name, view.routes)
     source = "its labels" if sites else "the service's other routes"
-    if not sites and is_left_out:  # of the labels, only the protection that they gave the routes remains
+    # The labels were removed from the spec. Only the protection that they gave the existing routes remains.
+    if not sites and is_left_out:
         sites = [Site(view.name, route) for route in running.values()]
     if not sites:
         return text, [], {}

@@ -1,4 +1,4 @@
-"""Gives routes the protection that their service's labels ask of another proxy, or refuses them."""
+"""Gives routes the protection that their service's labels ask of another proxy, or refuses the routes."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -18,7 +18,9 @@ UNSEEN = (
 
 @dataclass
 class Guard:
-    """Collects what the routes of one service get, and what they lack."""
+    """Collects the protections that one service's routes get from labels, and those that cannot
+    be applied.
+    """
 
     service: str
     sites: Sequence[Site]
@@ -26,14 +28,20 @@ class Guard:
     running: Mapping[str, Route]
     """The routes that the service has now, by address."""
     checks_all: bool = False
-    """Whether those are checked too. If the service keeps its labels, `status` reports them instead."""
+    """Whether the `running` routes are checked too.
+
+    If the service keeps its labels, `status` reports on those routes instead.
+    """
     protections: dict[str, RouteOptions] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
     gaps: dict[Gap, str] = field(default_factory=dict)
-    """Each with the first address that lacks it."""
+    """The protections that cannot be applied, each with the first address that lacks it."""
 
     def check(self, route: Route, siblings: Sequence[Route], own: RouteOptions) -> None:
-        """Check a route. `own` has the protections that its owner gave it, with no values for a lift."""
+        """Check a route.
+
+        `own` has the protections that its owner gave it. A lifted protection has no values.
+        """
         before = self.running.get(route.address)
         is_checked = self.checks_all or before is None
         if before is None and not route.redirect and UNSEEN not in self.warnings:
@@ -64,14 +72,19 @@ class Guard:
 
 
 def own_options(route: Route, lifts: Iterable[str]) -> RouteOptions:
-    """Return `own` for a route whose text names these lifts."""
+    """Return the argument `own` of `Guard.check`: the route's protections, and no values for each
+    of `lifts`.
+    """
     return {key: () for key in lifts if key in protection.CARRIED} | protection.values_of(
         route, protection.CARRIED
     )
 
 
 def with_protections(settings: StackSettings, found: Mapping[str, RouteOptions]) -> StackSettings:
-    """Return the settings with `Guard.protections`. Like a file's, they yield to flags and to `x-routes`."""
+    """Return the settings with `Guard.protections` added.
+
+    Flags and `x-routes` override these protections, as they override those from a file.
+    """
     if not found:
         return settings
     merged = {address: settings.protections.get(address, {}) | options for address, options in found.items()}

@@ -45,7 +45,7 @@ def _judge(now: int, state: ClusterState, command: c.JudgeRelease) -> Admitted:
 def with_record(
     now: int, state: ClusterState, command: c.AnyCommand, admitted: Admitted, caller: Caller | None
 ) -> Admitted:
-    """Add the changes that record a command as a release, for a command that is not a step of one."""
+    """Add the changes that record a command as a release, unless the command is a step of a release."""
     if not isinstance(command, recording.RECORDED):
         return admitted
     changes, result = admitted

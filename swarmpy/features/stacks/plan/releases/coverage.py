@@ -1,6 +1,6 @@
-"""Which of a stack's data a rollback returns unless the user names the volumes, and when it refuses.
+"""Which of a stack's data a rollback restores if the user names no volumes, and when it refuses.
 
-The rollback and everything that prints its command ask here, so that no printed command is refused.
+The rollback and all code that prints its command use this module, so that no printed command is refused.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Set
@@ -25,23 +25,26 @@ class Data:
     since: int
     """When the stack began to use it (cluster time, ns)."""
     is_written: bool
-    """Whether the stack has data in it, so that a rollback is not whole without it."""
+    """Whether the stack has data in it, so that a rollback is incomplete without it."""
     is_scratch: bool
     others: str
-    """The other stacks' services that write to it, listed."""
+    """The other stacks' services that write to it, as text for a message."""
     has_project: bool
     """Whether it is or contains the folder that the stack was deployed from."""
 
     @property
     def stays(self) -> str:
-        """Why it is none of the stack's data, or ""."""
+        """Why a rollback leaves it as it is, because it is not the stack's data, or ""."""
         if self.is_scratch:
             return "it is scratch"
         return f"only service {self.others} writes to it" if self.others and not self.is_written else ""
 
 
 def of_stack(state: ClusterState, stack: str, earlier: Set[Key] = frozenset()) -> dict[Key, Data]:
-    """Return what the stack mounts, also on network storage, and what an `earlier` release wrote to."""
+    """Return what the stack mounts, including network storage, and the volumes and folders in `earlier`.
+
+    Those are what an earlier release wrote to.
+    """
     return _of_members(state, stack, history.service_names(state, stack), earlier)
 
 
@@ -85,10 +88,10 @@ def _of_members(state: ClusterState, stack: str, members: set[str], earlier: Set
 def obstacle(
     state: ClusterState, data: Mapping[Key, Data], stored: Set[Key], began_at: int, *, is_undo: bool = False
 ) -> str:
-    """Return why not all of the data can go back, or "".
+    """Return why not all of the data can be restored, or "".
 
-    `stored` has the volumes of the snapshot before the release, which began at `began_at`. With `is_undo`,
-    they are what an earlier rollback has replaced, which may have been only some.
+    `stored` has the volumes in the snapshot before the release, which began at `began_at`. With `is_undo`,
+    they are the volumes that an earlier rollback replaced, which may have been only some of the stack's.
     """
     for key, item in data.items():
         what = f"{storage.noun_of(key[0])} {key[0]} of node {node_name(state, key[1])}"
@@ -105,7 +108,10 @@ def obstacle(
 
 
 def why_not_undoable(state: ClusterState, stack: str, stored: Set[Key], began_at: int) -> str:
-    """Return why the command without names would refuse to undo such a release, or ""."""
+    """Return why a rollback that names no volumes would refuse to undo a release, or "".
+
+    The arguments are as for `obstacle`.
+    """
     data = of_stack(state, stack, stored)
     if reason := obstacle(state, data, stored, began_at):
         return reason
@@ -121,7 +127,10 @@ def folder_of(state: ClusterState, key: Key) -> str:
 
 
 def _is_empty(use: uses.Use) -> bool:
-    """Return whether an image's volume is scratch for being empty. The release may have emptied it."""
+    """Return whether an image's volume counts as scratch only because it is empty.
+
+    The release may have emptied it, so a rollback must still restore it.
+    """
     return use.mount.target in use.task.status.empty_volumes
 
 

@@ -28,7 +28,7 @@ from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_STEPS, MAX_STEP_BYTES = 64, 300_000
-"""Limits for the steps in one Raft log entry. Admitting them blocks the leader."""
+"""Limits for the steps in one Raft log entry, because admitting the steps blocks the leader."""
 STOP_MARGIN = 60 * SECOND
 """How long a removed service's tasks may take to stop, beyond their grace period."""
 

@@ -1,7 +1,7 @@
 """What a release ran in place of the updates that waited for their dependencies.
 
 A release records the specs that it asked for. A rollback runs no job and waits for none, so restoring those
-would start a version whose migration has failed.
+specs could start a version whose migration has failed.
 """
 
 from msgspec.structs import replace
@@ -31,9 +31,10 @@ def survey(state: ClusterState, latest: Release) -> tuple[dict[str, str], list[P
 
 
 def as_it_ran(state: ClusterState, target: Release) -> tuple[ClusterState, Release, dict[str, str]]:
-    """Return a state that has the specs which a release ran, the release with those, and notes by service.
+    """Return a state with the specs that a release really ran, the release with those specs, and notes.
 
-    The result's `held` has only the services that never started, which it lacks. Raises FailedPrecondition.
+    The notes are by service name. The returned release lacks the services that never started, and its `held`
+    lists only those. Raises FailedPrecondition.
     """
     held = target.held
     if target == history.latest(state, target.stack):
@@ -57,9 +58,9 @@ def as_it_ran(state: ClusterState, target: Release) -> tuple[ClusterState, Relea
 
 
 def with_spec(state: ClusterState, target: Release, name: str, key: str, origin: Release) -> Release:
-    """Return `target` with the spec `key` for a service, which includes the settings of `origin`.
+    """Return `target` with the spec `key` for the service `name`, or without that service if `key` is empty.
 
-    With an empty `key`, it lacks the service.
+    That spec includes the settings of the release `origin`, so the service's declared values come from there.
     """
     settings = stored.of_release(target)
     declared = {other: values for other, values in settings.declared.items() if other != name}

@@ -48,10 +48,10 @@ class Ledger:
         """End the current release before the stack changes, and return the number that the next one follows.
 
         A stack without history is recorded as it is. A failed release whose services have recovered since
-        counts as successful, unless that took a rollback.
+        counts as successful, unless they recovered by a rollback.
         """
         if stack not in self.state.stack_settings and not stack.startswith(STANDALONE):
-            # Its routes' protections must outlast the change.
+            # Store the stack's settings first, so that its routes' protections outlast the change.
             self.apply(stored.put(self.state, stored.of(self.state, stack)))
         if (last := history.latest(self.state, stack)) is None:
             number = history.first_number(self.state, stack)
@@ -82,13 +82,13 @@ class Ledger:
         return last.number
 
     def _cancel_route_check(self, release_id: str) -> None:
-        """Stop judging a release's routes, whose answers will be due to the stack's next change."""
+        """Stop judging a release's routes, because their answers will now reflect the stack's next change."""
         release = self.state.releases.get(release_id)
         if release is not None and release.route_check is not None and release.awaits_verdict:
             self.put(replace(release, route_check=replace(release.route_check, state="cancelled", reason="")))
 
     def with_earlier_failures(self, release: Release) -> Release:
-        """Return a new release with the services that are failing now."""
+        """Return a new release with a record of the services that are already failing."""
         failing = earlier_failures.survey(self.now, self.state, release)
         failing = tuple(sorted({*failing, *run_once.left_failing(self.now, self.state, release)}))
         return replace(release, already_failing=failing)

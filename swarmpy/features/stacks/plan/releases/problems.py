@@ -11,7 +11,7 @@ from swarmpy.plan.releases import history
 
 
 def release_problems(facts: Facts) -> Iterator[Problem]:
-    """Yield the releases that failed recently. An automatic rollback does not supersede one."""
+    """Yield a problem for each release that failed recently. An automatic rollback does not supersede it."""
     for release in facts.state.releases.rows.values():
         if (
             release.state != "failed"
@@ -33,7 +33,7 @@ def release_problems(facts: Facts) -> Iterator[Problem]:
         is_superseded = any(
             item.data or item.source != "rollback" or item.number > release.number + 1 for item in later
         )
-        # The code is back, but may fail on what the job has left.
+        # The problem stays open if a job has run: the old code is back, but may fail on the job's changes.
         has_run = undo.jobs_run(facts.state, release) or undo.first_failure(facts.state, release) != release
         is_open = advice and not is_superseded and has_run
         problem = Problem(

@@ -20,7 +20,7 @@ from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
 RECORDED = (c.CreateService, c.UpdateService, c.RemoveService, c.ReviseFile)
-"""Autoscaling, restarts and runs of a job are not among them."""
+"""The commands that are recorded as releases. Autoscaling, restarts and runs of a job are not."""
 MAX_LAST_RELEASES = 256
 """How many removed stacks keep their last release number."""
 
@@ -48,9 +48,10 @@ def record(now: int, state: ClusterState, changes: list[Change], caller: Caller 
 
 
 def _keep_last_number(state: ClusterState, stack: str) -> list[Change]:
-    """Let a new stack of this name continue the numbering, if a rollback with data may have been printed.
+    """Keep a removed stack's last release number, so that a new stack of that name continues the numbering.
 
-    Its `--to` would otherwise name a release of the new stack, and so other data.
+    This is needed if a command for a rollback with data may have been printed. Its `--to` would otherwise
+    name a release of the new stack, and so restore other data.
     """
     cluster = state.cluster
     releases = history.releases_of(state, stack)
@@ -87,7 +88,9 @@ def _differs(state: ClusterState, old: Service, new: Service) -> bool:
 
 
 def _open(ledger: Ledger, stack: str, names: set[str], caller: Caller | None) -> Release | None:
-    """Return the release that the change belongs to, or None if one that is being applied will cover it."""
+    """Return the release that records the change, or None if a release that is being applied will
+    record it.
+    """
     last = history.latest(ledger.state, stack)
     if last is not None and last.steps:
         return None
@@ -137,7 +140,10 @@ def _store(ledger: Ledger, release: Release, names: set[str]) -> None:
 
 
 def cancel_steps(ledger: Ledger, service: Service) -> None:
-    """Fail the release that is being applied to a removed service's stack, or it would undo `stack rm`."""
+    """Fail the release that is being applied to a removed service's stack.
+
+    Its remaining steps would otherwise undo `stack rm`.
+    """
     if (last := history.latest(ledger.state, history.history_of(service))) is not None and last.steps:
         check_not_mixed(ledger.state, last.stack)
         ledger.end(
@@ -151,7 +157,7 @@ def cancel_steps(ledger: Ledger, service: Service) -> None:
 
 
 def check_not_mixed(state: ClusterState, stack: str) -> None:
-    """Raise FailedPrecondition if the end of the stack's release would leave it with data of two times."""
+    """Raise FailedPrecondition if ending the stack's release would leave its data only partly restored."""
     last = history.latest(state, stack)
     if last is None or last.data is None or not last.awaits_data:
         return

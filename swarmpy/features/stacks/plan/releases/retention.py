@@ -10,13 +10,16 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def is_empty(state: ClusterState, release: Release) -> bool:
-    """Return whether the release is that of a commit that changed nothing. It only records what runs."""
+    """Return whether the release is for a commit that changed nothing, and so only records what runs."""
     has_steps = release.applied or release.steps
     return history.is_pushed(state, release) and not has_steps and release.state in ("running", "succeeded")
 
 
 def expired(state: ClusterState, stack: str) -> list[Release]:
-    """Return the releases to delete. Empty ones do not count, and of several in a row the last stays."""
+    """Return the releases to delete.
+
+    Empty releases do not count toward the limit. Of several empty ones in a row, only the last is kept.
+    """
     releases = history.releases_of(state, stack)
     repeated = [
         item
@@ -35,8 +38,10 @@ def expired(state: ClusterState, stack: str) -> list[Release]:
 
 
 def _needed(state: ClusterState, releases: list[Release]) -> set[str]:
-    """Return the IDs of the releases that a rollback would return to, and of those that have their
-    commits and variables.
+    """Return the IDs of the releases that are kept beyond the limit.
+
+    Those are the releases that a rollback would return to, and the releases that record their commits and
+    variables.
     """
     latest = releases[-1]
     automatic = history.last_successful(state, latest.stack, latest.number)
@@ -46,7 +51,7 @@ def _needed(state: ClusterState, releases: list[Release]) -> set[str]:
     if first := data.unrepaired_failure(state, latest.stack):
         targets += [first, history.predecessor(state, first)]
     if (last := history.last_return(state, latest.stack)) and state.at < last.created_at + data.LIFETIME:
-        targets.append(last)  # it names the snapshot of what it has replaced
+        targets.append(last)  # it names the snapshot of the data that it replaced
     kept = [latest, *filter(None, targets)]
     changes = (variables.first_changes(state, item.stack, item.number) for item in kept)
     with_values = [release for by_key in changes for _, release in by_key.values()]

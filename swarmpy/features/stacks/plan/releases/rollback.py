@@ -52,9 +52,10 @@ def choose_target(
 
 
 def bypasses(state: ClusterState, target: Release) -> dict[str, str]:
-    """Return the services that use another's network, as a VPN's, and have their own in `target`.
+    """Return the services that share another service's network now, such as a VPN's, but not in `target`.
 
-    Each one's name maps to the other's. Only a person who names that release takes them out of it.
+    Each name maps to the name of that other service. Such a service leaves the shared network only if a
+    person names the release explicitly.
     """
     found = {}
     for name, kept in sorted(history.specs_of(state, target).items()):
@@ -66,7 +67,7 @@ def bypasses(state: ClusterState, target: Release) -> dict[str, str]:
 
 
 def downgrades(state: ClusterState, target: Release, returned: Collection[str] = ()) -> dict[str, str]:
-    """Return the databases that must not get their major version of `target`, each with the reason."""
+    """Return the databases that must not return to the major version in `target`, each with the reason."""
     found = {}
     for name, kept in sorted(history.specs_of(state, target).items()):
         service = state.service_named(name)
@@ -82,7 +83,8 @@ def describe_bypasses(bypassing: Mapping[str, str]) -> str:
 
 def _implied_target(state: ClusterState, current: Release, *, run_jobs: bool) -> Release:
     stack = current.stack
-    if current.restores and current.state == "running":  # repeating the command would undo it
+    # Repeating the command would undo the rollback that is running.
+    if current.restores and current.state == "running":
         raise FailedPrecondition(
             f"stack {stack} is being rolled back to release {current.restores}: wait for that, or name "
             "a release with --to"
@@ -101,7 +103,8 @@ def _implied_target(state: ClusterState, current: Release, *, run_jobs: bool) ->
 def _has_undone_a_deployment(state: ClusterState, current: Release) -> bool:
     """Return whether `current` is the automatic rollback of a `stack deploy --atomic`.
 
-    Scripts roll back after any failed deployment, and must not take the good version away too.
+    Scripts often roll back after any failed deployment. That second rollback must not remove the good version
+    too.
     """
     if current.source != "rollback" or is_followed(state, current.stack):
         return False
@@ -112,7 +115,7 @@ def _has_undone_a_deployment(state: ClusterState, current: Release) -> bool:
 
 
 def last_good(state: ClusterState, current: Release) -> Release:
-    """Return the last successful release before `current`, to undo just that one. Raises ClusterError."""
+    """Return the last successful release before `current`, to undo only `current`. Raises ClusterError."""
     stack = current.stack
     if (found := history.last_successful(state, stack, current.number)) is None:
         raise FailedPrecondition(
@@ -125,7 +128,7 @@ def last_good(state: ClusterState, current: Release) -> Release:
 def default_target(state: ClusterState, current: Release, *, run_jobs: bool = False) -> Release | None:
     """Return the last successful release that differs from `current` in what a rollback restores.
 
-    If a job has made `current` fail, that is difference enough: the release before it is the good one.
+    If a job has made `current` fail, the last successful release is returned even if only its jobs differ.
     """
     with_jobs = run_jobs or current.state == "failed"
     found = history.last_successful(state, current.stack, current.number)
@@ -158,7 +161,11 @@ def _declared(state: ClusterState, release: Release, leave_out: tuple[str, ...] 
 
 
 def _with_settings(state: ClusterState, target: Release, stack: Stack) -> Stack:
-    """A count that was set by hand stays, unless the operator has chosen another target than the default."""
+    """Return the stack with its present settings, as a rollback to `target` applies them.
+
+    A replica count that was set by hand stays, unless the operator has chosen a target other than the
+    default.
+    """
     default = default_target(state, history.releases_of(state, target.stack)[-1])
     return rollbacks.apply(state, target, stack, keeps_counts=default is not None and default.id == target.id)
 
@@ -166,7 +173,10 @@ def _with_settings(state: ClusterState, target: Release, stack: Stack) -> Stack:
 def _restored(
     state: ClusterState, target: Release, *, run_jobs: bool
 ) -> tuple[ClusterState, Release, dict[str, str]]:
-    """Return `held.as_it_ran`, unless the jobs run again, for which the updates then wait again."""
+    """Return the release as it really ran (`held.as_it_ran`), or unchanged with `run_jobs`.
+
+    When the jobs run again, the held updates wait for them again.
+    """
     if run_jobs:
         return state, target, {}
     try:
@@ -207,8 +217,8 @@ def plan(  # noqa: PLR0913 - each kind of rollback has its own keyword
 ) -> list[Step]:
     """Return the steps in submission order. New IDs derive from `seed`. Raises StackError.
 
-    The services in `leave` stay as they are, and none waits for them. The volumes and folders in `returned`
-    go back too.
+    The services in `leave` stay as they are, and no service waits for them. `returned` has the volumes and
+    folders whose data is restored too.
     """
     state, target, warnings = _restored(state, target, run_jobs=run_jobs)
     for name, note in downgrades(state, target, returned).items():
@@ -258,8 +268,9 @@ def _with_warning(step: Step, warnings: Mapping[str, str]) -> Step:
 
 
 def _auth(state: ClusterState, kept: ReleaseSpec) -> str:
-    """Return the credentials to set. The service's present ones stay if they are for the same registry or
-    account, because the old ones may have expired.
+    """Return the registry credentials to set, or "" to keep the service's present ones.
+
+    The present ones stay if they are for the same registry or account, because the old ones may have expired.
     """
     service = state.service_named(kept.name)
     image = service.requested.view.task_template.container.image if service else ""
@@ -294,7 +305,7 @@ def _only_holder(state: ClusterState, stack: Stack, service: Service) -> str:
     """Return the address of a route that a flag gave the service, and that no restored service gets."""
     previous = rollbacks.before_failure(state, stack.name)
     if previous and service.name not in history.specs_of(state, previous):
-        return ""  # it came with the release that has failed
+        return ""  # the service was added by the failed release
     restored = {route.address for text, _ in stack.services for route in service_view(text).routes}
     given = stack.settings.routes if stack.settings else {}
     return next(
@@ -316,8 +327,9 @@ def _check_restorable(draft: Draft, target: Release, spec: ServiceSpec) -> None:
 
 
 def _finish(state: ClusterState, step: Step, text: str, untouched: set[str]) -> Step:
-    """Keep a service from waiting for a canary or for a service that is not restored, and warn of an image
-    that is only a name.
+    """Adjust a service's step so that it waits neither for a canary nor for a service that is not restored.
+
+    Also warn if the image has no digest, because its name may mean another image by now.
     """
     if step.kind != "service" or step.action not in ("create", "update"):
         return step

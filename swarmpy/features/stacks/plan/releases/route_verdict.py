@@ -1,7 +1,7 @@
 """Records a verdict on a release's routes, and applies the failure actions of the services that it changed.
 
-The routes do not show which service is at fault. So they never start the older image of a database, which may
-damage the data that the newer one has converted.
+The routes do not show which service is at fault. Their verdict therefore never starts a database's older
+image, which could damage the data that the newer image has converted.
 """
 
 from msgspec.structs import replace
@@ -48,7 +48,8 @@ def record(ledger: Ledger, command: JudgeRelease) -> None:
 def _suspects(state: ClusterState, release: Release, name: str) -> list[Service]:
     """Return the updated services whose failure action applies when the routed service `name` fails.
 
-    If it or a service behind it has changed, the others are left alone, unless they set a failure action.
+    If the release changed that service or one behind it (see `declared_behind`), the other services are left
+    alone, unless they set a failure action.
     """
     routed = state.service_named(name)
     parts = {one.name for one in (routed, *declared_behind(state, routed))} if routed else set()
@@ -61,7 +62,10 @@ def _suspects(state: ClusterState, release: Release, name: str) -> list[Service]
 
 
 def _fail(now: int, state: ClusterState, release: Release, service: Service, reason: str) -> list[Change]:
-    """Fail an update, which may have completed: services that depend on it cannot wait for the verdict."""
+    """Fail a service's update, even if it has completed.
+
+    An update completes before the verdict, because the services that depend on it cannot wait that long.
+    """
     assert service.update is not None
     reopened = replace(service.update, state=UPDATING, completed_at=0)
     source = foreign_data(state, service)
@@ -83,7 +87,8 @@ def _undo_command(state: ClusterState, release: Release, service: Service) -> st
 def kept_services(state: ClusterState, target: Release) -> list[str]:
     """Return the services that an automatic rollback to `target` must leave as they are.
 
-    Each is a database that got a new image in a release that the routes have failed, and still has it.
+    Each is a database that got a new image in a release that failed its route check, and still has that
+    image.
     """
     old = history.specs_of(state, target)
     kept = set()

@@ -59,7 +59,7 @@ def encode(steps: Sequence[StoredStep]) -> bytes:
 
 
 def pack(steps: Sequence[StoredStep]) -> bytes:
-    """Like `encode`, for a release that is being applied even if it has no step."""
+    """Like `encode`, but never empty, for a release that must count as being applied even without steps."""
     return zlib.compress(codec.encode(steps))
 
 

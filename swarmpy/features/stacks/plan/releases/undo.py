@@ -16,7 +16,7 @@ from swarmpy.plan.volumes.saved import return_command
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_DEFAULT_AGE = DAY
-"""Data returns to an earlier time than this (ns) only if the user names the snapshot or the release."""
+"""A restore of data older than this (ns) needs the user to name the snapshot or the release."""
 
 
 def with_snapshot(now: int, state: ClusterState, release: Release) -> Release:
@@ -33,7 +33,7 @@ def with_snapshot(now: int, state: ClusterState, release: Release) -> Release:
 
 
 def command(state: ClusterState, release: Release) -> str:
-    """Return the command that returns code and data to just before the release, or "" if none would."""
+    """Return the command that restores code and data to just before the release, or "" if there is none."""
     if release.lacks_data or not saved.repositories(state):
         return ""
     if release.snapshot is None and (last := history.predecessor(state, release)):
@@ -42,7 +42,10 @@ def command(state: ClusterState, release: Release) -> str:
 
 
 def by_release(stack: str, number: int, names: tuple[str, ...] = ()) -> str:
-    """Return the command that looks up the snapshot which follows a release, for when no ID is known yet."""
+    """Return a rollback command that names the release `number`, for when no snapshot ID is known yet.
+
+    That command looks up the snapshot that follows the release.
+    """
     return shlex.join(("swarmpy", "stack", "rollback", "--data", "--to", str(number), stack, *names))
 
 
@@ -54,7 +57,11 @@ def first_failure(state: ClusterState, release: Release) -> Release:
 
 
 def before_release(state: ClusterState, stack: str, snapshot_id: str) -> Iterator[str]:
-    """Yield what a deployment prints about its snapshot. After a failure, that has the damage."""
+    """Yield the undo commands that a deployment prints with its snapshot.
+
+    After a failed release, the new snapshot includes that release's damage. The command for the snapshot from
+    before the failure is then printed too or, if the failure is recent, in its place.
+    """
     own = return_command(stack, snapshot_id)
     failure = data.unrepaired_failure(state, stack)
     if not (history.latest(state, stack) or history.service_names(state, stack)):
@@ -84,7 +91,7 @@ def jobs_run(state: ClusterState, release: Release) -> list[str]:
 def advice(state: ClusterState, release: Release, now: int = 0) -> str:
     """Return how the release may have migrated the stack's data, with the command that undoes it, or "".
 
-    `now` is the time at which that is shown, by default the state's.
+    `now` is the time at which the advice is shown, by default the time of the state.
     """
     own = command(state, release)
     first = first_failure(state, release)

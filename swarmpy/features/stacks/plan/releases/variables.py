@@ -1,7 +1,8 @@
 """The history of a followed stack's stored variables, kept as an undo log.
 
-`Release.earlier_values` has what the release before it ran with, where the two differ. `Follow.undeployed`
-has what the latest release runs with, where another value is stored.
+`Release.earlier_values` has the previous release's value of each variable that the release changed.
+`Follow.undeployed` has the value that the latest release runs with, for each variable whose stored value
+differs from that.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -67,7 +68,7 @@ def _differing(values: _Values, others: _Values) -> tuple[StoredValue, ...]:
 
 
 def changed(old: Follow, new: Follow, author: str) -> Follow:
-    """Return `new`, whose variables `author` has changed, with the values that the stack still runs with."""
+    """Return `new`, in which `author` has changed variables, with a record of the values that still run."""
     touched = _by_key(_differing(_stored(old), _stored(new)))
     untouched = {one.running.key: one for one in old.undeployed if one.running.key not in touched}
     undeployed = (
@@ -78,7 +79,7 @@ def changed(old: Follow, new: Follow, author: str) -> Follow:
 
 
 def first_changes(state: ClusterState, stack: str, number: int) -> dict[Key, tuple[StoredValue, Release]]:
-    """Return the values of a release that later ones have changed, each with the first that did."""
+    """Return the values of release `number` that later releases changed, each with the first such release."""
     later = (one for one in reversed(history.releases_of(state, stack)) if one.number > number)
     return {value.key: (value, release) for release in later for value in release.earlier_values}
 
@@ -98,7 +99,10 @@ def values_of(state: ClusterState, release: Release) -> tuple[StoredValue, ...]:
 def _rolled_back(
     state: ClusterState, follow: Follow, number: int, saved: Iterable[StoredValue], *, by_hand: bool
 ) -> Follow:
-    """Return the stack's object once it runs with the values of a release, and those `saved` with it."""
+    """Return the stack's `Follow` as it is once the stack runs with the values of release `number`.
+
+    The values in `saved` override those of the release.
+    """
     assert follow.settings is not None
     running = _by_key([*_of_release(state, follow, number).values(), *saved])
     stored = _stored(follow)
@@ -109,13 +113,13 @@ def _rolled_back(
         entry = waiting.get(value.key) or Undeployed(running=value, author=author, has_failed=True)
         if by_hand and entry.has_failed:
             stored[value.key] = value
-        else:  # a value that no deployment has tried exists nowhere else
+        else:  # Keep the stored value: if no deployment has tried it, it exists nowhere else.
             undeployed.append(replace(entry, running=value))
     return replace(follow, settings=_with_stored(follow.settings, stored), undeployed=tuple(undeployed))
 
 
 def returned_by(state: ClusterState, target: Release, saved: Iterable[StoredValue] = ()) -> list[str]:
-    """Name the stored variables and files that a rollback by hand to `target` returns."""
+    """Return the names of the stored variables and files that a manual rollback to `target` restores."""
     follow = state.follows.get(target.stack)
     if follow is None or follow.settings is None:
         return []
@@ -124,9 +128,10 @@ def returned_by(state: ClusterState, target: Release, saved: Iterable[StoredValu
 
 
 def roll_back(state: ClusterState, release: Release, *, by_hand: bool) -> tuple[Release, list[Put]]:
-    """Return a rollback whose steps are due with its undo log, and the change of the stored variables.
+    """Return the rollback with its undo log entry, and the change to the stored variables.
 
-    An automatic rollback leaves them as they are, because they may not be why the release has failed.
+    The rollback's steps must be due. An automatic rollback leaves the stored variables as they are, because
+    they may not be why the release failed.
     """
     follow = state.follows.get(release.stack)
     if follow is None or follow.settings is None or not release.restores:
@@ -138,10 +143,11 @@ def roll_back(state: ClusterState, release: Release, *, by_hand: bool) -> tuple[
 
 
 def roll_back_service(state: ClusterState, stack: str, name: str) -> list[Put]:
-    """Return the changes that follow when a person has taken one service back, in the latest release.
+    """Return the changes to the stored variables after a person has rolled back one service.
 
-    The values that the undone releases changed go back too. While another service still has them, they stay
-    stored as failed ones, as after an automatic rollback.
+    That rollback is the latest release. The values that the undone releases changed are restored too. While
+    another service still runs with the changed values, they stay stored and are marked as failed, as after an
+    automatic rollback.
     """
     follow = state.follows.get(stack)
     latest = history.latest(state, stack)
@@ -175,7 +181,7 @@ def _returned_to(state: ClusterState, latest: Release, name: str) -> Release | N
 
 
 def service_notes(before: ClusterState, state: ClusterState, stack: str) -> Iterator[str]:
-    """Say what `roll_back_service` has done between two states. No text has a value."""
+    """Yield notes on what `roll_back_service` has done between two states. They show no variable's value."""
     old, new = before.follows.get(stack), state.follows.get(stack)
     if old is None or new is None:
         return

@@ -14,7 +14,9 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def listed(state: ClusterState, stack: str) -> Iterator[Item]:
-    """Yield the services' labels for defaults, what has Docker's reading, and the choice of files."""
+    """Yield the services' labels that preserve earlier defaults, what has Docker's reading, and the override
+    choice.
+    """
     running = running_specs(state, stack)
     for name, spec in sorted(running.items()):
         for default in default_labels.ALL:
@@ -34,7 +36,8 @@ def _override(state: ClusterState, stack: str) -> Iterator[Item]:
     if is_followed(state, stack):
         verb = "follow"
         settings = state.follows[stack].settings
-        if not choice.is_read or (settings and settings.files):  # it makes no difference then
+        # The choice then makes no difference to a followed stack.
+        if not choice.is_read or (settings and settings.files):
             return
     summary = f"{choice.override} is {'read' if choice.is_read else 'skipped'} when no file is named"
     files = [choice.base] if choice.is_read else [choice.base, choice.override]

@@ -64,7 +64,9 @@ def with_flags(
             raise InvalidArgument(f"--route-rm: that route leads to service {setting.service}, not to {key}")
     settings = changes.with_routes(changes.without_routes(settings, addresses), given)
     _check_certificates(settings, {routes.parse_route(text).host for _, text in given})
-    if is_admin:  # a deployer must not learn another stack's routes, and admission refuses a conflict too
+    # Only an admin gets this check. A deployer must not learn another stack's routes, and admission refuses a
+    # conflict anyway.
+    if is_admin:
         for address in (routes.parse_route(text).address for _, text in given):
             if address not in known:
                 settings = _taking_over(state, settings, address)
@@ -91,7 +93,7 @@ def _choose_override(_now: int, state: ClusterState, command: ChooseOverride) ->
 
 
 def _check_certificates(settings: StackSettings, hosts: set[str]) -> None:
-    """Refuse at once what would fail every commit."""
+    """Refuse routes of one host that differ in `tls`, since they would make every later commit fail."""
     for host in sorted(hosts):
         given = (
             one for key, one in settings.routes.items() if one.replaces and key.partition("/")[0] == host
@@ -103,8 +105,10 @@ def _check_certificates(settings: StackSettings, hosts: set[str]) -> None:
 
 
 def _taking_over(state: ClusterState, settings: StackSettings, address: str) -> StackSettings:
-    """Give a route with `after` the restrictions of the one that it takes over. Raises AlreadyExists if it
-    conflicts with another stack's, because it would then fail every commit.
+    """Give a route with `after` the restrictions of the route that it takes over.
+
+    Raises AlreadyExists if the route conflicts with another stack's route, because every commit would then
+    fail.
     """
     setting = settings.routes[address]
     for service in state.services:
@@ -132,9 +136,10 @@ def apply(
     *,
     is_whole: bool = True,
 ) -> Stack:
-    """Return the stack with `settings` applied, and with those that its release stores. Raises StackError.
+    """Return the stack with `settings` applied to its specs, and with the settings that its release stores.
 
-    Unless it `is_whole`, more of its services may follow, as they do from Docker's CLI.
+    `is_whole` is False if more of the stack's services may follow, as they do from Docker's CLI. Raises
+    StackError.
     """
     settings = with_protections(settings, stack.label_protections)
     if (clone := state.clones.get(stack.name)) is not None:
@@ -213,8 +218,10 @@ def _check_routed_services(
 
 
 def check_routes(state: ClusterState, stack: Stack, removed: Iterable[str]) -> None:
-    """Raise StackError if `stack deploy` takes a host away unasked, and adds none in its place, or
-    if it keeps a route that was to be `removed`.
+    """Raise StackError if `stack deploy` would lose a host by accident, or keep a route in `removed`.
+
+    A host is lost by accident if its last route goes without `--route-rm` or `--prune`, and no new host is
+    added.
     """
     views = {view.name: view for view in (service_view(text) for text, _ in stack.services)}
     asked = set(map(changes.address_to_remove, removed))

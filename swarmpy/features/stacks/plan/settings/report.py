@@ -1,4 +1,4 @@
-"""Describes a stack's settings. Viewers may read the texts, so they have no network, user or hash."""
+"""Describes a stack's settings. Viewers may read the texts, so they show no network, user name or hash."""
 
 import shlex
 from collections.abc import Iterator, Mapping
@@ -33,9 +33,9 @@ class Item(NamedTuple):
     route: str
     summary: str
     command: str
-    """What ends it."""
+    """The command that ends the setting."""
     from_file: bool = False
-    """Whether it is a protection that a file gave, and that the present release does not have."""
+    """Whether the setting is a protection from an earlier file, which the present release's file lacks."""
 
 
 def items(settings: StackSettings, specs: Mapping[str, ServiceSpec], *, is_followed: bool) -> list[Item]:
@@ -108,7 +108,8 @@ def _option(key: str, values: tuple[str, ...]) -> str:
 def notes(service: str, before: list[Item], after: list[Item]) -> Iterator[str]:
     """Yield which of a service's settings apply and how to end them, and which have ended."""
     for item in after:
-        if item.service == service and item.kind != "route":  # the deployment ends with the route's URL
+        # A route needs no note, because the deployment's output ends with its URL.
+        if item.service == service and item.kind != "route":
             verb = "lifts" if item.kind in PROTECTIONS and "--route-add" in item.command else "ends"
             yield f"a setting applies ({item.summary}): '{item.command}' {verb} it"
     remaining = {(item.kind, item.route or item.service) for item in after}
@@ -131,7 +132,7 @@ def outranked(
         for key, values in options(route).items():
             if (
                 key in PROTECTIONS
-                and key != "deny"  # which adds up
+                and key != "deny"  # a file's and a flag's `deny` are combined
                 and key in setting.options
                 and values != actual[route.address].get(key)
             ):
@@ -150,7 +151,7 @@ def removal(service: str, route: Route) -> str:
 
 
 def returned_values(present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
-    """Warn of the earlier values that a rollback brings back, except those that are plainly no credential."""
+    """Warn of the earlier values that a rollback restores, except those that are clearly not credentials."""
     changed = (item for item in differences(present, earlier) if item.new is not None)
     values = {
         one.path.removeprefix(_VARIABLE)[:-1]: one.new for one in changed if one.path.startswith(_VARIABLE)

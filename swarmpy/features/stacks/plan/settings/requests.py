@@ -1,7 +1,8 @@
 """A stack's settings in Docker's own requests, which create, update or roll back one service.
 
-`service update` and `docker stack deploy` send the same request. The first sends back the spec that it has
-read, which has a `Runtime` like every stored one. The second makes its spec from a file, without that field.
+`service update` and `docker stack deploy` send the same request. They differ in the field `Runtime`. `service
+update` sends back the spec that it has read, which has that field like every stored spec. `docker stack
+deploy` makes its spec from a file, without that field.
 """
 
 from collections.abc import Callable
@@ -62,7 +63,10 @@ def admit(now: int, state: ClusterState, inner: Admit, command: c.AnyCommand) ->
 
 
 def _edit(state: ClusterState, old: ServiceSpec, text: str) -> tuple[StackSettings, str, list[str]]:
-    """A label that merely omits a protection does not lift it."""
+    """Return the settings, the spec and the notes for a `service update`.
+
+    A route keeps each protection that the new label merely omits. Only an explicit lift removes one.
+    """
     text, notes, lifted = edits.protected(state, text, old)
     sent = service_view(text)
     stack = sent.labels[NAMESPACE_LABEL]
@@ -89,7 +93,10 @@ def _edit(state: ClusterState, old: ServiceSpec, text: str) -> tuple[StackSettin
 
 
 def _check_users_change(old: Route | None, new: Route, clone: str) -> None:
-    """Refuse a `basic-auth=none` that could only mean the clone's password. It may remove other users."""
+    """Refuse a `basic-auth=none` that changes no user, and so can only be meant to lift the clone's password.
+
+    It is allowed where it removes other users.
+    """
     if old is None or set(old.basic_auth) == set(new.basic_auth):
         raise FailedPrecondition(
             f"stack {clone} is a clone, so route {new.address} keeps its password: leave out "
@@ -111,7 +118,8 @@ def _deploy(state: ClusterState, name: str, text: str) -> tuple[StackSettings, s
     if settings.closes_ports:
         stack = ports.without_private(state, stack)
     [(text, _)] = stack.services
-    if old := state.service_named(view.name):  # only swarmpy's CLI knows the port in `ports` or `expose`
+    # Keep the routes' present ports, since only swarmpy's CLI sends the port from `ports` or `expose`.
+    if old := state.service_named(view.name):
         text = _with_known_ports(text, view, old.requested.view)
     remarks = stack.remarks[view.name]
     return stack.settings or settings, text, [*remarks.warnings, *remarks.notes]
@@ -127,7 +135,7 @@ def _with_local_ports(now: int, state: ClusterState, spec: ServiceSpec, admitted
 
 
 def _with_known_ports(text: str, sent: ServiceSpec, running: ServiceSpec) -> str:
-    """Give each route that the file does not have, and that names no port, the one that it has now."""
+    """Return the spec with the present port in each route that names no port and is not from the file."""
     in_file = {route.address for route in sent.routes}
     known = {route.address: route.port for route in running.routes if route.address not in in_file}
     found = routes.routes_of(service_view(text).labels)
@@ -139,7 +147,10 @@ def _with_known_ports(text: str, sent: ServiceSpec, running: ServiceSpec) -> str
 def _roll_back(
     now: int, state: ClusterState, command: c.UpdateService, old: Service, inner: Admit
 ) -> tuple[StackSettings, Admitted, list[str]]:
-    """Admission gives a previous spec the settings."""
+    """Admit a service's rollback, and return the settings, the admitted changes and the notes.
+
+    Admission itself applies the stack's settings to the previous spec.
+    """
     wanted = old.requested.previous_spec or old.spec
     admitted = inner(command)
     after = state.with_changes(admitted[0], at=now)

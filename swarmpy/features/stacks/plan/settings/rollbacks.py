@@ -23,9 +23,9 @@ lazy from swarmpy.features.stacks.plan.label_routes import choice
 
 
 def apply(state: ClusterState, target: Release, stack: Stack, *, keeps_counts: bool) -> Stack:
-    """Return `stack`, which has the specs that `target` declared, with settings. Raises StackError.
+    """Return `stack`, which has the specs that `target` declared, with settings applied. Raises StackError.
 
-    Unless it `keeps_counts`, the replica counts that were set by hand are those of the target's time.
+    Without `keeps_counts`, the replica counts that were set by hand return to those of the target's time.
     """
     settings = stored.of(state, stack.name)
     if previous := before_failure(state, stack.name):
@@ -57,7 +57,8 @@ def apply(state: ClusterState, target: Release, stack: Stack, *, keeps_counts: b
     stack = dataclasses.replace(stack, services=tuple(services), settings=settings, remarks=remarks)
     if previous or not (settings.routes or settings.protections):
         return stack
-    return ports.without_private(state, stack)  # an old port would bypass a protection, or be the routes'
+    # An old port could bypass a route's protection, or be a port that the routes use now.
+    return ports.without_private(state, stack)
 
 
 def before_failure(state: ClusterState, stack: str) -> Release | None:
@@ -69,7 +70,9 @@ def before_failure(state: ClusterState, stack: str) -> Release | None:
 
 
 def _with_label_protections(state: ClusterState, stack: Stack, settings: StackSettings) -> Stack:
-    """Check the routes that `stack follow` has stored, and that no commit has been deployed with."""
+    """Apply the labels' protections to the routes that `stack follow` has stored, but no commit
+    has deployed.
+    """
     served = {one.address for spec in specs.running_specs(state, stack.name).values() for one in spec.routes}
     pending = {address for address, one in settings.routes.items() if one.service} - served
     if not pending or choice.stored(state, stack.name):
@@ -85,7 +88,7 @@ def _texts(state: ClusterState, release: Release) -> dict[str, str]:
 
 
 def _with_ended(settings: StackSettings, before: StackSettings) -> StackSettings:
-    """Return the settings with those that a failed release has ended."""
+    """Return the settings, with those from `before` that the failed release has ended put back."""
     given = dict(settings.routes)
     for address, old in before.routes.items():
         new = given.get(address, NO_SETTING)
@@ -98,7 +101,11 @@ def _with_ended(settings: StackSettings, before: StackSettings) -> StackSettings
 def _with_renamed_services(
     state: ClusterState, stack: Stack, settings: StackSettings, actual: dict[str, str]
 ) -> Stack:
-    """Apply the settings. A flag's route whose service the target lacks goes to the one that had it then."""
+    """Apply the settings to the restored specs.
+
+    If a flag's route leads to a service that the target lacks, it goes to the service that had the route
+    then.
+    """
     holders = {route.address: name for name, text in actual.items() for route in service_view(text).routes}
     given = dict(settings.routes)
     for address, setting in settings.routes.items():
@@ -114,9 +121,10 @@ def _with_renamed_services(
 def _with_earlier_routes(
     state: ClusterState, settings: StackSettings, texts: dict[str, str], earlier: dict[str, str]
 ) -> dict[str, str]:
-    """Return the specs with the routes from before a failure, since a new one may have caused that.
+    """Return the specs with the routes from before a failure, since a new route may have caused the failure.
 
-    They get the present protections. The other settings stay stored, and the next release tries them again.
+    Those routes get the present protections. The other settings stay stored, and the next release tries them
+    again.
     """
     guards = {
         address: RouteSetting(

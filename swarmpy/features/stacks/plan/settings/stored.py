@@ -31,7 +31,10 @@ def routed(settings: StackSettings) -> dict[str, str]:
 
 
 def put(state: ClusterState, settings: StackSettings) -> list[Put]:
-    """Return the change that stores settings which were made from those in `state`. Raises ClusterError."""
+    """Return the change that stores settings, which must derive from those in `state`.
+
+    Raises ClusterError.
+    """
     old = state.stack_settings.get(settings.id)
     if old is not None and old.version != settings.version:
         raise Unavailable(f"the settings of stack {settings.id} have changed meanwhile: try again")
@@ -44,7 +47,10 @@ def put(state: ClusterState, settings: StackSettings) -> list[Put]:
 
 
 def after_removal(state: ClusterState, stack: str) -> list[Change]:
-    """Delete a removed stack's settings. With a repository, it keeps its routes and its choices."""
+    """Delete a removed stack's settings.
+
+    A stack that follows a repository keeps its routes and its choices.
+    """
     settings = state.stack_settings.get(stack)
     follow = state.follows.get(stack)
     if follow and (follow.settings or follow.parent):
