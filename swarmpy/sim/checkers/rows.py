@@ -7,8 +7,8 @@ The scenario's invariants:
 
 - `exact-rows`: a command gives the rows that it promised, or changes nothing.
 - `way-back`: when rows are replaced, exactly one undo command is printed. It works for a week and 10
-  releases, unless the user is notified that the data was lost. After a later job, the undo of
-  a partial return may be refused, and offer the data alone.
+  releases, unless the user is notified that the data was lost. After a later job or whole
+  return, the undo of a partial return may be refused, and offer the data alone.
 - `no-lost-row`: no other volume loses an acknowledged row, so no task starts without its data. There is one
   exception: after a fault, a slot of a service with several replicas may move to another node, and leave its
   image's `VOLUME` behind.

@@ -122,6 +122,8 @@ class Owner:
         self._favourite = rng.choice(self.shops)
         self._releases = {shop.name: _Releases() for shop in self.shops}
         self._undo_commands: list[UndoCommand] = []
+        self._outdated_undos: set[str] = set()
+        """Those of `_partial_undos` after which all of the stack's data was returned."""
         self._partial_undos: dict[str, int] = {}
         """The commands that undo a return of only some of the data.
 
@@ -471,11 +473,13 @@ class Owner:
     def _data_alone(self, undo: UndoCommand, result: Result) -> str:
         """Return the command that the refused undo of a partial return offers instead, or "".
 
-        The undo may be refused only if a job has run since that return.
+        The undo may be refused only if a job has run since that return, or the other data was replaced.
         """
         found = _DATA_ALONE.search(result.output.text)
         if found is None or undo.command not in self._partial_undos:
             return ""
+        if undo.command in self._outdated_undos:
+            return found[1]
         for _, stack, image in self._applications.starts[self._partial_undos[undo.command] :]:
             if stack == undo.stack and image.startswith((GOOD_JOB, BAD_JOB)):
                 return found[1]
@@ -496,6 +500,8 @@ class Owner:
         is_partial = "service restore" in command or set(promised) < set(shop.volumes)
         if is_partial and result.replacements and (undo := _ROLLBACK.search(result.output.text)):
             self._partial_undos[undo[0]] = len(self._applications.starts)
+        if result.replacements and not is_partial:
+            self._outdated_undos.update(one for one in self._partial_undos if shop.name in one.split())
         releases = self._releases[shop.name]
         if result.replacements or result.output.code == 0:
             contents = {volume: self._ledger.between(volume, start) for volume in promised}
