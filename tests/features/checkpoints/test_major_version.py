@@ -133,7 +133,7 @@ def test_new_variables_for_an_earlier_commit_do_not_bring_the_older_major_versio
         await site.deploy("shop", without_checkpoint("17"))
         build = Build(id="b", stack="shop", number=1, commit="old", head="new")
         with pytest.raises(StackError, match="volume shop_data to PostgreSQL 17"):
-            manual.respected(site.state, earlier, build)
+            manual.with_settings(site.state, earlier, build)
 
     run(script)
 
