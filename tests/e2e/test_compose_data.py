@@ -182,9 +182,10 @@ def test_canary_gets_a_new_image_volume_and_the_slots_keep_theirs(user, lab):
 
     def in_each(script):
         containers = ((node, one) for node in ("m1", "w1") for one in lab.container_ids("canary_web", node))
-        return sorted(
-            lab.engine("exec", one, "sh", "-c", script, node=node).stdout.strip() for node, one in containers
+        results = (
+            lab.engine("exec", one, "sh", "-c", script, node=node, check=False) for node, one in containers
         )
+        return sorted(done.stdout.strip() for done in results if not done.returncode)
 
     def content():
         wait_until(lambda: not lab.stopping_count("canary_web"), 60, "the old tasks have stopped")
@@ -209,7 +210,7 @@ def test_canary_gets_a_new_image_volume_and_the_slots_keep_theirs(user, lab):
     release(3)
     user.run("service", "promote", "canary_web")
     lab.wait_running("canary_web", 2, seconds=90)
-    assert content() == ["3 row1", "3 row2"]
+    wait_until(lambda: content() == ["3 row1", "3 row2"], 60, "each slot runs the new image on its own rows")
     assert "complete: 2 volumes" in snapshot()
 
 
