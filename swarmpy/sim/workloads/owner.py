@@ -18,6 +18,7 @@ from swarmpy.sim.workloads.shops import (
     BAD_JOB,
     BAD_WEB,
     GOOD_JOB,
+    GOOD_WEB,
     LAYOUTS,
     Applications,
     Code,
@@ -329,7 +330,10 @@ class Owner:
             self._note_undo_of_failures(shop, [*others, advice, *told])
             offer = _CHECKPOINT.search(result.output.text + status.text)
             if offer and self._rng.random() < 0.7:
-                await self._restore_service(shop, offer[1], _ledger_time(f"{offer[2]}Z"))
+                is_earlier = "no new copy replaces" in result.output.text
+                await self._restore_service(
+                    shop, offer[1], _ledger_time(f"{offer[2]}Z"), is_earlier=is_earlier
+                )
             elif code.web.startswith(BAD_WEB) and self._version % 2:
                 await self._restore_with_folder(shop)
 
@@ -346,13 +350,15 @@ class Owner:
                 replace(undo, command=f"swarmpy service restore {shop.name}_web", contents=contents)
             )
 
-    async def _restore_service(self, shop: Shop, command: str, taken_at: float) -> None:
+    async def _restore_service(self, shop: Shop, command: str, taken_at: float, *, is_earlier: bool) -> None:
         """Restore a service's checkpoint, which must have the old version's last row.
 
-        The rows that the failed version wrote must remain restorable.
+        The rows that the failed version wrote must remain restorable. With `is_earlier`, the checkpoint is
+        that of an earlier update, whose image may be a good one that a fault killed during its trial.
         """
         own = ((at, image) for at, stack, image in self._applications.starts if stack == shop.name)
-        failed = (at for at, image in own if image.startswith(BAD_WEB) and at > taken_at - CLOCK_ERROR)
+        images = (BAD_WEB, GOOD_WEB) if is_earlier else (BAD_WEB,)
+        failed = (at for at, image in own if image.startswith(images) and at > taken_at - CLOCK_ERROR)
         first = min(failed, default=None)
         if first is None:
             return
