@@ -19,7 +19,7 @@ CpusetMems Detach DeviceCgroupRules DeviceIDs DeviceRequests Devices Dns DnsOpti
 Driver DriverConfig DriverOpts EndpointConfig EndpointsConfig Entrypoint Env ExposedPorts ExtraHosts Force
 GroupAdd Hard Healthcheck HostConfig HostIp HostPort Hostname Image Init Interval IpcMode Isolation Labels
 Links LogConfig MaskedPaths MaximumRetryCount Memory MemoryReservation MemorySwap MemorySwappiness Mode
-Mounts Name NanoCpus NetworkDisabled NetworkMode NetworkingConfig NoCopy NonRecursive OomKillDisable
+Mounts Name NanoCpus NetworkDisabled NetworkID NetworkMode NetworkingConfig NoCopy NonRecursive OomKillDisable
 OomScoreAdj OpenStdin Options Path PathInContainer PathOnHost PidMode PidsLimit PortBindings Privileged
 Propagation PublishAllPorts Rate ReadOnly ReadonlyPaths ReadonlyRootfs RestartPolicy Retries Runtime
 SecurityOpt ShmSize SizeBytes Soft Source StartPeriod StdinOnce StopSignal StopTimeout StorageOpt Sysctls
