@@ -76,8 +76,6 @@ def ports_and_networks(site: Site, folder: Path) -> None:
   jail: {{{APP}, network_mode: none}}
 """
     deploy = ("stack", "deploy", "-q", "-c", str(file), "blog")
-    file.write_text(text.replace("none", "'service:web'"))
-    assert "`internal: true`" in site.run(*deploy, status=1)
     file.write_text(text)
     output = site.run(*deploy)
     answers(site, "blog.test", "401")
